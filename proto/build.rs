@@ -65,6 +65,7 @@ const INTERNAL: &[&str] = &[
     "deployment.proto",
     "nexus.proto",
     "quarantine.proto",
+    "read.proto",
     "peer.proto",
     "admin.proto",
     "backup.proto",

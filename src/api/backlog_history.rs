@@ -1,16 +1,17 @@
 //! Records each namespace's task backlog over the last hours, for the trend chart in the web UI. Each node counts the
-//! ready tasks in its own replicas and keeps the counts in memory, so the history starts anew when the node restarts.
+//! ready tasks and keeps the counts in memory, so the history starts anew when the node restarts.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use everstep_base::{blocking, periodic};
-use everstep_cluster::{now, Router};
+use everstep_base::periodic;
+use everstep_cluster::{now, Consistency, Router};
+use everstep_reads::requests::CountBacklogs;
 use everstep_reads::trend::{Trend, PERIOD, PERIODS};
 use parking_lot::Mutex;
-use statemachine::tables::{id_bytes, ReadyKey};
-use statemachine::Fault;
+use statemachine::tables::id_bytes;
+use tokio::time::Instant;
 
 const INTERVAL: Duration = Duration::from_secs(30);
 /// The pause after a backlog count is at least this many times the count's duration, which keeps large backlogs from
@@ -30,10 +31,14 @@ impl BacklogHistory {
         let mut pause = INTERVAL;
         loop {
             periodic::wait(pause).await;
-            let (router, begun) = (router.clone(), Instant::now());
-            if let Ok(Ok(Some(backlogs))) = blocking::spawn(move || count(&router)).await {
-                self.add(now(), backlogs);
-            }
+            let begun = Instant::now();
+            let Ok(found) = router.search(CountBacklogs {}, Consistency::Monotonic, begun + INTERVAL).await else {
+                continue;
+            };
+            self.add(
+                now(),
+                found.by_namespace_id.iter().filter_map(|(id, tasks)| Some((id_bytes(id)?, *tasks))).collect(),
+            );
             pause = (begun.elapsed() * PAUSE_FACTOR).max(INTERVAL);
         }
     }
@@ -58,16 +63,6 @@ impl BacklogHistory {
             }
         }
     }
-}
-
-/// Counts the ready tasks of each namespace. Returns `None` unless this node has a replica of every data shard.
-fn count(router: &Router) -> Result<Option<Backlogs>, Fault> {
-    let mut backlogs = Backlogs::new();
-    for shard in router.directory.data_shards() {
-        let Some(rows) = router.directory.local(shard) else { return Ok(None) };
-        ReadyKey::count_all(&rows, &mut |namespace| *backlogs.entry(namespace).or_default() += 1)?;
-    }
-    Ok(Some(backlogs))
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 //! detail, which is sent inside a `google.rpc.Status` in the header `grpc-status-details-bin`.
 
 use bytes::Bytes;
-use everstep_cluster::RouteError;
+use everstep_cluster::{FetchError, RouteError};
 use everstep_matching::Exhausted;
 use prost::Name;
 use proto::temporal::api::enums::v1::{ResourceExhaustedCause as Cause, ResourceExhaustedScope as Scope};
@@ -54,6 +54,15 @@ impl From<RouteError> for ApiError {
                 "too little disk space is left on this shard's nodes",
             )),
             RouteError::Unknown { .. } | RouteError::Unavailable { .. } => Self::Unavailable(error.to_string()),
+        }
+    }
+}
+
+impl From<FetchError> for ApiError {
+    fn from(error: FetchError) -> Self {
+        match error {
+            FetchError::Route(error) => error.into(),
+            FetchError::Reject(reject) => reject.into(),
         }
     }
 }

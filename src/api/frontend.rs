@@ -1,5 +1,5 @@
 //! State and helpers that all gRPC handlers share: resolving and authorizing a request's namespace, proposing ops,
-//! getting read views, and verifying tokens.
+//! reading, and verifying tokens.
 
 use std::future::Future;
 use std::sync::{Arc, OnceLock};
@@ -12,10 +12,11 @@ use everstep_base::config::Config;
 use everstep_base::listener::Client;
 use everstep_base::telemetry::requests::name_namespace;
 use everstep_base::token::{as_text, bad_task_token, QueryRef, TokenKind, Tokens};
-use everstep_cluster::{Committed, NamespaceError, Namespaces, QueryResults, Router, Server, Target};
-use everstep_effects::{Watch, Watchers};
+use everstep_cluster::{
+    Committed, Consistency, NamespaceError, Namespaces, QueryResults, Router, Server, Target, Watch,
+};
 use everstep_matching::Matching;
-use everstep_raft::ReadView;
+use everstep_reads::requests::{Read, Search};
 use prost::Name;
 use proto::temporal::api::enums::v1::NamespaceState;
 use proto::temporal::api::errordetails::v1::NamespaceInvalidStateFailure;
@@ -25,7 +26,7 @@ use statemachine::op::{self, answer, NamespaceMetadata};
 use statemachine::reject::code;
 use statemachine::time::nanos_or_zero;
 use statemachine::{state, Reject, Rule};
-use tokio::time::Instant;
+use tokio::time::{timeout_at, Instant};
 
 use super::admission::Admission;
 use super::authorization::{unauthorized, unchecked};
@@ -34,7 +35,6 @@ use super::errors::ApiError;
 use super::memory::Memory;
 use super::migration::{foreign_token, gate};
 use super::quotas::Quotas;
-use super::searches::Searches;
 use super::stored_usage::StoredUsage;
 use super::validate;
 use super::workflow_service::deployment::Registrations;
@@ -51,7 +51,6 @@ pub struct ApiParts {
     pub server: Arc<Server>,
     pub namespaces: Arc<Namespaces>,
     pub matching: Matching,
-    pub watchers: Arc<Watchers>,
     pub config: Arc<Config>,
     pub memory: Arc<Memory>,
     /// `None` if authentication is off, so that every client may do everything.
@@ -65,12 +64,10 @@ pub struct Frontend {
     pub server: Arc<Server>,
     pub namespaces: Arc<Namespaces>,
     pub matching: Matching,
-    pub watchers: Arc<Watchers>,
     pub config: Arc<Config>,
     pub memory: Arc<Memory>,
     pub quotas: Quotas,
     pub admission: Admission,
-    pub searches: Searches,
     pub stored_usage: StoredUsage,
     authenticator: Option<Arc<Authenticator>>,
     pub(crate) audit: Option<Arc<AuditLog>>,
@@ -83,19 +80,17 @@ pub type Namespace = Arc<state::Namespace>;
 
 impl Frontend {
     pub fn new(parts: ApiParts) -> Self {
-        let ApiParts { router, server, namespaces, matching, watchers, config, memory, authenticator, audit } = parts;
+        let ApiParts { router, server, namespaces, matching, config, memory, authenticator, audit } = parts;
         let quotas = Quotas::new(&config.frontend);
         Self {
             router,
             server,
             namespaces,
             matching,
-            watchers,
             config,
             memory,
             quotas,
             admission: Admission::default(),
-            searches: Searches::default(),
             stored_usage: StoredUsage::default(),
             authenticator,
             audit,
@@ -276,30 +271,41 @@ impl Frontend {
 
     // ---- reads ----
 
-    /// Returns a linearizable read view of the workflow's shard.
-    pub async fn read(&self, namespace_id: &str, workflow_id: &str, deadline: Instant) -> Result<ReadView, ApiError> {
-        Ok(self.router.read(Target::Workflow { namespace_id, workflow_id }, deadline).await?)
+    /// Runs a linearizable read on the workflow's shard.
+    pub async fn read<R: Read>(
+        &self,
+        namespace_id: &str,
+        workflow_id: &str,
+        read: R,
+        deadline: Instant,
+    ) -> Result<R::Output, ApiError> {
+        let target = Target::Workflow { namespace_id, workflow_id };
+        Ok(self.router.fetch(target, read, Consistency::Linearizable, deadline).await?)
     }
 
-    /// Waits until this node's replica of the shard has applied the log entry `index`, and returns a read view of it.
-    pub async fn read_after(&self, shard: u32, index: u64, deadline: Instant) -> Result<ReadView, ApiError> {
-        self.router.wait_applied(shard, index, deadline).await?;
-        self.router
-            .directory
-            .local(shard)
-            .ok_or_else(|| ApiError::Unavailable(format!("shard {shard} is not on this node")))
+    /// Runs a linearizable read on each data shard.
+    pub async fn search<S: Search>(&self, search: S, deadline: Instant) -> Result<S::Output, ApiError> {
+        Ok(self.router.search(search, Consistency::Linearizable, deadline).await?)
     }
 
-    /// Starts to watch a run on this node's replica.
-    pub fn watch(&self, namespace_id: &str, workflow_id: &str, run_id: &str) -> Watch {
-        self.watchers.watch(run_id, self.router.directory.add_reader(Target::Workflow { namespace_id, workflow_id }))
-    }
-
-    /// Returns a linearizable read view of each data shard. The views are not taken at the same moment.
-    pub async fn read_all(&self, deadline: Instant) -> Result<Vec<ReadView>, ApiError> {
-        let shards = self.router.directory.data_shards();
-        let reads = shards.into_iter().map(|shard| self.router.read(Target::Shard(shard), deadline));
-        Ok(futures::future::try_join_all(reads).await?)
+    /// Waits until a long poll should read its run again. Returns false if the poll is over, at `end` or because this node
+    /// is shutting down. The first call only begins the `watch`, so that no change since the caller's read is missed.
+    pub async fn await_change(
+        &self,
+        target: Target<'_>,
+        run_id: &str,
+        watch: &mut Option<Watch>,
+        end: Instant,
+    ) -> bool {
+        let Some(watch) = watch else {
+            *watch = Some(self.router.directory.watch(target, run_id));
+            return true;
+        };
+        let draining = self.server.draining();
+        tokio::select! {
+            waited = timeout_at(end, watch.changed()) => waited.is_ok() && Instant::now() < end,
+            () = draining.wait() => false,
+        }
     }
 
     /// Returns the token of a query or a Nexus task.

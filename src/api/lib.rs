@@ -11,8 +11,8 @@
 //!
 //! `http` converts requests with JSON bodies to gRPC, and sends them the same way.
 //!
-//! Four modules protect the node from overload: `quotas` limits request rates and long polls, `admission` limits
-//! workflow starts, `memory` makes large messages wait, and `searches` limits concurrent list and count queries.
+//! Three modules protect the node from overload: `quotas` limits request rates and long polls, `admission` limits
+//! workflow starts, and `memory` makes large messages wait.
 //!
 //! This folder writes no rows, keeps no durable state, and finds shards only through the router. The task and page
 //! tokens that it hands out are authenticated, and valid in one namespace only.
@@ -36,7 +36,6 @@ mod operator_service;
 mod quotas;
 mod refused_change;
 pub mod search_attributes;
-mod searches;
 mod serve;
 mod server;
 mod stored_usage;

@@ -6,11 +6,10 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use everstep_reads::usage;
+use everstep_reads::requests::{scope, CountMatches, CountStoredBytes, ListKind};
 use parking_lot::Mutex;
 use proto::temporal::api::enums::v1::{ResourceExhaustedCause as Cause, ResourceExhaustedScope as Scope};
-use statemachine::reject::Decided;
-use statemachine::{state, Kv, Reject};
+use statemachine::{state, Reject};
 use tokio::time::Instant;
 
 use super::errors::{exhausted, ApiError};
@@ -110,15 +109,11 @@ pub async fn require_room(frontend: &Frontend, namespace: &Namespace) -> Result<
 async fn measure(frontend: &Frontend, namespace: &Namespace) -> Result<Measured, ApiError> {
     let (begun, limits) = (Instant::now(), namespace.limits.unwrap_or_default());
     let deadline = begun + MEASURE_TIMEOUT;
-    let rows = frontend.read_all(deadline).await?;
-    let namespace = namespace.clone();
-    let search = move |in_time: &dyn Fn() -> bool| -> Decided<(i64, i64)> {
-        let rows: Vec<&dyn Kv> = rows.iter().map(|rows| rows as &dyn Kv).collect();
-        type Read = fn(&[&dyn Kv], &state::Namespace, &dyn Fn() -> bool) -> Decided<i64>;
-        let read = |limit: i64, read: Read| if limit > 0 { read(&rows, &namespace, in_time) } else { Ok(0) };
-        Ok((read(limits.open_workflows, usage::open_workflows)?, read(limits.stored_bytes, usage::stored_bytes)?))
-    };
-    let (open, bytes) = frontend.searches.run(deadline, search).await??;
+    let scope = Some(scope(namespace, ListKind::Workflows));
+    let running = CountMatches { scope: scope.clone(), query: "ExecutionStatus = 'Running'".into() };
+    let open = if limits.open_workflows > 0 { frontend.search(running, deadline).await?.count } else { 0 };
+    let bytes =
+        if limits.stored_bytes > 0 { frontend.search(CountStoredBytes { scope }, deadline).await?.value } else { 0 };
     let next = Instant::now() + INTERVAL_MIN.max(begun.elapsed() * TIME_SHARE);
     Ok(Measured { limits, open, bytes, next })
 }

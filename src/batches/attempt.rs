@@ -4,19 +4,18 @@ use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::Duration;
 
-use everstep_base::blocking;
 use everstep_base::rate_limit::Pacer;
-use everstep_cluster::Target;
-use everstep_raft::ReadView;
+use everstep_cluster::{Consistency, FetchError, Target};
+use everstep_reads::requests::{FindUnreachedRun, PlanReset, Read};
 use proto::everstep::batch::v1::{Start, Target as BatchTarget};
 use proto::temporal::api::workflowservice::v1::start_batch_operation_request::Operation;
 use statemachine::op::op::Kind;
 use statemachine::op::{answer, Op};
-use statemachine::reject::{code, Stop};
+use statemachine::reject::code;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::{chains, operation, reset, Batches};
+use super::{operation, Batches};
 
 /// Timeout of the proposal for one target.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -45,6 +44,15 @@ pub(super) enum Outcome {
     Stopped,
 }
 
+impl From<FetchError> for Outcome {
+    fn from(error: FetchError) -> Self {
+        match error {
+            FetchError::Reject(reject) => refused(reject.code(), reject.message()),
+            FetchError::Route(error) => Self::Unavailable(error.to_string()),
+        }
+    }
+}
+
 impl Shared {
     pub(super) async fn attempt(&self, target: &BatchTarget) -> Outcome {
         let turn = async {
@@ -67,20 +75,17 @@ impl Shared {
     }
 
     async fn op(&self, target: &BatchTarget) -> Result<Kind, Outcome> {
-        if let Some(Operation::ResetOperation(operation)) = self.operation() {
-            let op = reset::op(&self.read(target).await?, (&self.start, &self.run_id), operation, target);
-            return op.map_err(|stop| match stop {
-                Stop::Reject(reject) => refused(reject.code(), reject.message()),
-                Stop::Fault(fault) => Outcome::Unavailable(fault.to_string()),
-            });
+        let (unknown, job) = (|| Outcome::Refused("this operation is not implemented".into()), self.run_id.clone());
+        if matches!(self.operation(), Some(Operation::ResetOperation(_))) {
+            let read = PlanReset { start: Some(Start::clone(&self.start)), job, target: Some(target.clone()) };
+            return self.fetch(target, read).await?.kind.ok_or_else(unknown);
         }
         let mut target = target.clone();
         if self.signals_chain(&target) {
-            let rows = self.read(&target).await?;
-            let open = blocking::in_place(|| chains::unreached_run(&rows, self.namespace_id(), &self.run_id, &target));
-            target.run_id = open.map_err(|fault| Outcome::Unavailable(fault.to_string()))?.ok_or(Outcome::Done)?;
+            let read = FindUnreachedRun { namespace_id: self.namespace_id().into(), job, target: Some(target.clone()) };
+            target =
+                Some(self.fetch(&target, read).await?).filter(|open| !open.run_id.is_empty()).ok_or(Outcome::Done)?;
         }
-        let unknown = || Outcome::Refused("this operation is not implemented".into());
         operation::op(&self.start, &self.run_id, &target).ok_or_else(unknown)
     }
 
@@ -106,7 +111,7 @@ impl Shared {
         }
     }
 
-    fn is_for_activities(&self) -> bool {
+    pub(super) fn is_for_activities(&self) -> bool {
         self.operation().is_some_and(operation::is_for_activities)
     }
 
@@ -119,13 +124,15 @@ impl Shared {
         self.start.request.as_ref()?.operation.as_ref()
     }
 
-    fn namespace_id(&self) -> &str {
+    pub(super) fn namespace_id(&self) -> &str {
         self.start.namespace.as_ref().map_or("", |metadata| &metadata.id)
     }
 
-    async fn read(&self, target: &BatchTarget) -> Result<ReadView, Outcome> {
-        let rows = self.batches.router.read(self.route(target), Instant::now() + CALL_TIMEOUT).await;
-        rows.map_err(|error| Outcome::Unavailable(error.to_string()))
+    pub(super) async fn fetch<R: Read>(&self, target: &BatchTarget, read: R) -> Result<R::Output, FetchError> {
+        self.batches
+            .router
+            .fetch(self.route(target), read, Consistency::Linearizable, Instant::now() + CALL_TIMEOUT)
+            .await
     }
 
     fn route<'t>(&'t self, target: &'t BatchTarget) -> Target<'t> {

@@ -17,10 +17,8 @@
 //! their request id, and the other operations are idempotent by nature.
 
 mod attempt;
-mod chains;
 mod job;
 mod operation;
-mod reset;
 mod targets;
 mod throttle;
 
@@ -56,7 +54,7 @@ pub struct Batches {
     settings: config::Batches,
     pacer: Pacer,
     throttle: Throttle,
-    searches: Arc<Semaphore>,
+    searches: Semaphore,
     /// The latest shard time at which any job's operation was applied to a target. Results are stored no earlier than
     /// this, so that a point-in-time restore never has a result without its operation.
     applied_at: AtomicI64,
@@ -70,7 +68,7 @@ impl Batches {
             settings,
             pacer,
             throttle: Throttle::new(),
-            searches: Arc::new(Semaphore::new(SEARCHES_MAX)),
+            searches: Semaphore::new(SEARCHES_MAX),
             applied_at: AtomicI64::new(0),
         })
     }

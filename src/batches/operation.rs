@@ -31,7 +31,7 @@ pub fn is_for_activities(operation: &Operation) -> bool {
 }
 
 /// Returns the op that applies a job's operation to a target. `None` for resets, which need the target's history (see
-/// `reset`). `job` is the job's UUID: the request id of all its ops.
+/// `PlanReset`). `job` is the job's UUID: the request id of all its ops.
 pub(super) fn op(start: &Start, job: &str, target: &Target) -> Option<Kind> {
     let (namespace, request) = (start.namespace.clone(), start.request.as_ref()?);
     let (request_id, reason) = (job.to_owned(), request.reason.clone());

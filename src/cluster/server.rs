@@ -16,6 +16,7 @@ use crate::health::rollback::Uptimes;
 use crate::health::round_trips::RoundTrips;
 use crate::membership::Founders;
 use crate::quarantine::failed_entries::{decide_failed_entries, Undecided};
+use crate::routing::leader_hints::announce;
 use crate::routing::router::Diagnosis;
 use crate::tasks::Tasks;
 use crate::{Alarms, Directory, Draining, NodeMetadata, Router, RouterOptions, SYSTEM_SHARD};
@@ -46,6 +47,9 @@ impl Server {
             options.directory.require_lease();
         }
         let uptimes = Uptimes::load(&metadata.data_dir, metadata.started)?;
+        if uptimes.own().doubts_log {
+            options.groups.keep_unconfirmed_entries();
+        }
         Ok(Arc::new_cyclic(|server: &Weak<Self>| Self {
             directory: options.directory.clone(),
             groups: options.groups.clone(),
@@ -80,6 +84,7 @@ impl Server {
         if self.directory.add(&group) {
             self.tasks
                 .spawn("failed entries", decide_failed_entries(self.clone(), shard, group.failed_entries().watch()));
+            self.tasks.spawn("announcements", announce(self.clone(), shard, group.leadership()));
         }
         Ok(group)
     }

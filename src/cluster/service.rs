@@ -17,7 +17,7 @@ use crate::routing::proposal_server;
 use crate::routing::sessions::{Session, Sessions};
 use crate::{Buffered, Committed, Server};
 
-/// Serves the proposals, read barriers and queries that other nodes forward to the shards that this node leads.
+/// Serves the proposals, reads and queries that other nodes forward to the shards that this node leads.
 pub struct ClusterService {
     server: Arc<Server>,
     sessions: Arc<Sessions>,
@@ -97,6 +97,29 @@ impl Cluster for ClusterService {
             },
         };
         Ok(Response::new(peer::ReadIndexResponse { outcome: Some(outcome) }))
+    }
+
+    async fn read(&self, request: Request<peer::ReadRequest>) -> Result<Response<peer::ReadResponse>, Status> {
+        Ok(Response::new(peer::ReadResponse {
+            outcome: Some(self.server.router.serve_read(request.into_inner()).await?),
+        }))
+    }
+
+    async fn watch_run(
+        &self,
+        request: Request<peer::WatchRunRequest>,
+    ) -> Result<Response<BoxStream<'static, Result<peer::WatchRunResponse, Status>>>, Status> {
+        let notices = self.server.directory.notices(&request.get_ref().run_id);
+        Ok(Response::new(notices.map(|()| Ok(peer::WatchRunResponse {})).boxed()))
+    }
+
+    async fn announce_leader(
+        &self,
+        request: Request<peer::AnnounceLeaderRequest>,
+    ) -> Result<Response<peer::AnnounceLeaderResponse>, Status> {
+        let peer::AnnounceLeaderRequest { shard, term, leader } = request.into_inner();
+        self.server.directory.leader_hints.note(shard, term, leader);
+        Ok(Response::new(peer::AnnounceLeaderResponse {}))
     }
 
     async fn buffer_query(

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use everstep_base::telemetry::tasks as telemetry;
 use everstep_cluster::tasks::Tasks;
+use everstep_cluster::Progress;
 use everstep_cluster::{Directory, SYSTEM_SHARD};
 use everstep_matching::{Matching, Started};
 use everstep_raft::EffectSink;
@@ -13,12 +14,12 @@ use proto::temporal::api::taskqueue::v1::TaskQueueConfig;
 use statemachine::op::ReservationAnswer;
 use statemachine::quarantine::{describe, Quarantine, Refusal};
 use statemachine::{state, tables, Effect, QueueKey, TaskType};
+use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
-use tokio::sync::mpsc::{self};
 
 use super::ready_tasks::ready_task;
 use super::recover::{LedShard, ShardLeader};
-use super::{Progress, QueryRegistry, Watchers};
+use super::QueryRegistry;
 
 /// Capacity of the channel that hands newly led shards to [`lead_shards`](super::lead_shards), which drains it without
 /// delay.
@@ -38,17 +39,12 @@ pub struct DispatcherParts {
 /// Dispatches the effects of all shards of this node.
 pub struct EffectDispatcher {
     parts: DispatcherParts,
-    watchers: Arc<Watchers>,
     shard_leaders: Mutex<HashMap<u32, ShardLeader>>,
 }
 
 impl EffectDispatcher {
     pub fn new(parts: DispatcherParts) -> Arc<Self> {
-        Arc::new(Self { parts, watchers: Arc::default(), shard_leaders: Mutex::default() })
-    }
-
-    pub fn watchers(&self) -> &Arc<Watchers> {
-        &self.watchers
+        Arc::new(Self { parts, shard_leaders: Mutex::default() })
     }
 
     /// Delivers a task that was started for a reserved poller, if the poller waits on this node.
@@ -97,7 +93,7 @@ impl EffectDispatcher {
                 }
             }
             Effect::RunChanged { run_id, next_event_id, closed, .. } => {
-                self.watchers.changed(&run_id, Progress { next_event_id, closed });
+                self.parts.directory.watchers.changed(&run_id, Progress { next_event_id, closed });
                 if closed {
                     self.parts.queries.run_closed(&run_id);
                 }
@@ -118,7 +114,7 @@ impl EffectDispatcher {
             Effect::ClusterChanged => {
                 self.parts.directory.row_versions.cluster_changed();
                 self.parts.directory.row_versions.namespaces_changed();
-                self.watchers.wake_all();
+                self.parts.directory.watchers.wake_all();
                 self.configure_all();
             }
             Effect::ScheduleCounted { namespace, what } => {

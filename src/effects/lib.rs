@@ -38,7 +38,6 @@ mod running_tasks;
 mod sweep;
 mod task_proposals;
 mod task_source;
-mod watch;
 mod worker_commands;
 
 pub use backlog::report_backlogs;
@@ -52,4 +51,3 @@ pub use reservations::PollerReservations;
 pub use running_tasks::count_running_tasks;
 pub use task_proposals::{TaskProposer, TaskRequest, TASK_REQUESTS_MAX};
 pub use task_source::ReadyTaskSource;
-pub use watch::{Progress, Watch, Watchers};

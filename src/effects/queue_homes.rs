@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use everstep_cluster::tasks::Tasks;
-use everstep_cluster::{Directory, Traffic, SYSTEM_SHARD};
+use everstep_cluster::{Directory, Traffic};
 use everstep_matching::{send, Call, Matching, Reply, Topology};
 use futures::future::{BoxFuture, FutureExt};
 use statemachine::deployment::version::task_queue_of;
@@ -21,9 +21,8 @@ impl QueueHomes {
 
     /// Tells matching about every change of a shard's leader from now on. Must be called after the shards were started.
     pub fn follow(&self, tasks: &Tasks, matching: &Matching) {
-        for (shard, mut leadership) in
-            self.directory.leaderships().into_iter().filter(|(shard, _)| *shard != SYSTEM_SHARD)
-        {
+        for shard in self.directory.data_shards() {
+            let mut leadership = self.directory.leadership(shard);
             matching.homes_moved(shard);
             let matching = matching.clone();
             tasks.spawn("homes of queues", async move {

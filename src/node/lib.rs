@@ -38,7 +38,7 @@ use everstep_cluster::{
 };
 use everstep_effects::{
     count_running_tasks, lead_shards, report_backlogs, CallbackSender, DispatcherParts, EffectDispatcher,
-    LeaderContext, NexusSender, PollerReservations, QueryRegistry, QueueHomes, ReadyTaskSource, TaskProposer, Watchers,
+    LeaderContext, NexusSender, PollerReservations, QueryRegistry, QueueHomes, ReadyTaskSource, TaskProposer,
     LEADERSHIPS_MAX, TASK_REQUESTS_MAX,
 };
 use everstep_matching::{self as matching, Matching};
@@ -152,7 +152,6 @@ impl Node {
             server: backend.server.clone(),
             namespaces: namespaces.clone(),
             matching: backend.matching.clone(),
-            watchers: backend.dispatcher.watchers().clone(),
             config: config.clone(),
             memory: Arc::new(everstep_api::Memory::new(api_memory)),
             authenticator: api_keys::authenticator(&config, &backend.router, &backend.tasks),
@@ -209,10 +208,6 @@ impl Node {
 
     pub fn matching(&self) -> &Matching {
         &self.backend.matching
-    }
-
-    pub fn watchers(&self) -> &Arc<Watchers> {
-        self.backend.dispatcher.watchers()
     }
 
     pub fn api_address(&self) -> SocketAddr {
@@ -351,6 +346,9 @@ impl Backend {
             Arc::new(peers.with_connector(connector).with_test_delays(config.chaos.then_some(config.chaos_round_trip)));
         let directory = Directory::new(peers.clone());
         directory.set_unchecked(config.backup.storage.is_some());
+        if config.chaos_hide_replicas {
+            directory.hide_replicas();
+        }
         let queries = QueryRegistry::new(directory.clone(), config.limits.buffered_queries);
         let homes = QueueHomes::new(directory.clone());
         let (requests, requested) = mpsc::channel(TASK_REQUESTS_MAX);

@@ -15,13 +15,13 @@ use super::postings::{after, Next, Postings, FIRST};
 use super::query::literal::status_name;
 use super::query::Query;
 use super::records::{Records, STEP_ROWS};
+use super::requests::StatusCounts;
 use super::search_attributes::type_name;
 
 /// Counts by status. An ungrouped count may be stored under a single status.
 type Counts = BTreeMap<i32, i64>;
 
-/// Counts the executions that match a query, grouped by status if the query asks for it. `in_time` returns false once the caller
-/// has disconnected or its deadline has passed.
+/// Checks a query, and counts its matches.
 pub fn count(
     shards: &[&dyn Kv],
     (namespace, list): (&state::Namespace, List),
@@ -29,16 +29,16 @@ pub fn count(
     in_time: &dyn Fn() -> bool,
 ) -> Decided<CountWorkflowExecutionsResponse> {
     let query = Query::for_count(query, &namespace.search_attributes, list).map_err(Reject::from)?;
-    count_of(shards, (namespace, list), &query, in_time)
+    count_of(shards, (namespace, list), &query, in_time).map(to_response)
 }
 
-/// Like [`count`], for a checked query.
+/// Counts the executions that match a query, grouped by status if the query asks for it.
 pub fn count_of(
     shards: &[&dyn Kv],
     (namespace, list): (&state::Namespace, List),
     query: &Query,
     in_time: &dyn Fn() -> bool,
-) -> Decided<CountWorkflowExecutionsResponse> {
+) -> Decided<StatusCounts> {
     let mut counts = Counts::new();
     for rows in shards {
         let records = Records::new(*rows, list.id(&namespace.id), query)?;
@@ -53,8 +53,11 @@ pub fn count_of(
     }
     counts.retain(|_, count| *count > 0);
     let count = counts.values().sum();
-    let groups = if query.is_grouped_by_status() { counts.into_iter().map(group).collect() } else { Vec::new() };
-    Ok(CountWorkflowExecutionsResponse { count, groups })
+    Ok(StatusCounts { count, by_status: if query.is_grouped_by_status() { counts } else { Counts::new() } })
+}
+
+pub fn to_response(counts: StatusCounts) -> CountWorkflowExecutionsResponse {
+    CountWorkflowExecutionsResponse { count: counts.count, groups: counts.by_status.into_iter().map(group).collect() }
 }
 
 fn count_postings(rows: &dyn Kv, mut postings: Postings, in_time: &dyn Fn() -> bool) -> Decided<i64> {

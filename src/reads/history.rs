@@ -13,6 +13,7 @@ use statemachine::workflow::task;
 use statemachine::{state, Fault, Kv, Reject};
 
 use super::describe::resolve;
+pub use super::requests::{HistoryRequest as Request, HistoryToken as Token};
 use super::successor::as_continued;
 
 /// Maximum and default number of batches in a page (Temporal: frontend.historyMaxPageSize).
@@ -20,41 +21,9 @@ pub const PAGE_BATCHES_MAX: usize = 256;
 /// A page ends with the batch that reaches this size. Clients accept responses of up to 4 MB.
 const PAGE_BYTES_MAX: usize = 2 << 20;
 
-/// Position at which the next page of a run's history starts.
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct Token {
-    #[prost(string, tag = "1")]
-    pub run_id: String,
-    /// Reading forwards, the next page starts at this event id. Reading backwards, it starts just below this id.
-    #[prost(int64, tag = "2")]
-    pub event_id: i64,
-}
-proto::impl_message!(Token);
-
 /// Request extension with which the web UI starts a history read at this event id instead of the first event.
 #[derive(Debug, Clone, Copy)]
 pub struct FromEvent(pub i64);
-
-/// Parameters of a history read.
-#[derive(Debug, Clone, PartialEq, Default)]
-pub struct Request {
-    pub workflow_id: String,
-    /// If empty, the page token's run is read, or without a token the workflow's current run.
-    pub run_id: String,
-    pub page_size: i32,
-    /// Return only the event that closed the run.
-    pub close_event_only: bool,
-    /// The client can follow a close event's `new_execution_run_id` to the next run. Other clients need the event
-    /// rewritten as ContinuedAsNew.
-    pub follows_next_run: bool,
-    /// At the end of an open run's history, wait for new events.
-    pub wait: bool,
-    /// Add the events of a transient workflow task; false for the CLI and the web UI.
-    pub transient: bool,
-    /// Return encoded batches instead of a history.
-    pub raw: bool,
-    pub token: Option<Token>,
-}
 
 /// Result of a history read.
 #[derive(Debug, Clone, PartialEq)]
@@ -70,12 +39,8 @@ pub enum Step {
     Wait { run: RunKey, run_id: String, next_event_id: i64, token: Token },
 }
 
-/// Estimates a page's size before it is read. A request for only the close event counts as 0, because that event is
-/// usually small.
+/// Estimates a page's size before it is read.
 pub fn page_bytes(kv: &dyn Kv, namespace_id: &str, request: &Request) -> Decided<usize> {
-    if request.close_event_only {
-        return Ok(0);
-    }
     let (_, run) = find(kv, namespace_id, request)?;
     // The last batch of a page may be as large as the rest.
     Ok(usize::try_from(run.history_size).unwrap_or_default().min(2 * PAGE_BYTES_MAX))

@@ -3,7 +3,7 @@
 //! waits or uses the network.
 //!
 //! ```text
-//!   api ─► router.read(shard) ─► read view ┬─► describe      one run's state
+//!   api ─► router.fetch ───────► requests  ┬─► describe      one run's state
 //!                                          ├─► history       pages of events, and the event to wait for at the end
 //!                                          ├─► visibility ◄── query (text → tree → checked filter → evaluator)
 //!                                          │     └─ page, count ─► records ─► plan (uses the index) ─► postings
@@ -12,10 +12,11 @@
 //!                                          └─► namespaces    rows of the system shard
 //! ```
 //!
-//! Scans may read from disk: on an async runtime, run `visibility` on a blocking thread.
+//! Other packages read data shards through `requests`, because the rows may be on another node.
 
 pub mod activities;
 pub mod attention;
+mod batch;
 mod count;
 pub mod describe;
 pub mod history;
@@ -29,6 +30,7 @@ mod plan;
 mod postings;
 pub mod query;
 mod records;
+pub mod requests;
 pub mod schedules;
 pub mod search_attributes;
 mod successor;

@@ -17,7 +17,9 @@ use statemachine::{state, Kv, Reject};
 use super::postings::{after, before, FIRST};
 use super::query::Query;
 use super::records::Records;
+use super::requests::{Entry, Listed};
 use super::search_attributes::{custom_kind, decode, predefined_kind, type_name};
+use super::visibility::PAGE_ENTRIES_MAX;
 
 /// A page ends with the entry that reaches this size. Clients accept responses of up to 4 MB.
 pub(super) const PAGE_BYTES_MAX: usize = 2 << 20;
@@ -39,9 +41,8 @@ pub struct Page {
     /// Keys of the executions' rows.
     pub keys: Vec<RunKey>,
     pub next: Vec<u8>,
-    places: Vec<Place>,
-    /// The value of the query's `NOW()`.
-    now: Option<i64>,
+    /// For each execution, the token of the page that begins after it.
+    pub(super) tokens: Vec<Vec<u8>>,
 }
 
 /// Returns the token of the page that follows a position: the position's key, and the value of `NOW()` if the query has
@@ -69,13 +70,36 @@ pub(super) fn start_of_page(list: ListId, token: &[u8]) -> Result<(Place, Option
     decoded.ok_or_else(|| Reject::invalid_argument("Invalid NextPageToken."))
 }
 
-impl Page {
-    /// Makes the next page begin after the entry at this position.
-    pub(super) fn end_at(&mut self, list: ListId, position: usize) {
-        if let [place, _, ..] = self.places.get(position..).unwrap_or_default() {
-            self.next = token(&list, place, self.now);
-        }
+impl From<Page> for Listed {
+    fn from(page: Page) -> Self {
+        let entry =
+            |(info, next): (_, Vec<u8>)| Entry { next: next.into(), execution: Some(info), ..Default::default() };
+        Self { entries: page.executions.into_iter().zip(page.tokens).map(entry).collect(), next: page.next.into() }
     }
+}
+
+pub(super) fn entries_max(page_size: i32) -> usize {
+    usize::try_from(page_size).ok().filter(|size| (1..=PAGE_ENTRIES_MAX).contains(size)).unwrap_or(PAGE_ENTRIES_MAX)
+}
+
+/// Merges pages of different shards that begin at the same position. The result ends no later than either of them, because
+/// the entries after a page's end are unknown.
+pub(super) fn merge_pages(mut one: Listed, other: Listed, page_size: i32) -> Listed {
+    let next = [one.next, other.next].into_iter().filter(|next| !next.is_empty()).min().unwrap_or_default();
+    one.entries.extend(other.entries);
+    one.entries.retain(|entry| next.is_empty() || entry.next <= next);
+    one.entries.sort_by_cached_key(|entry| entry.next.clone());
+    let (mut entries, mut bytes) = (Vec::<Entry>::new(), 0);
+    for entry in one.entries {
+        if let Some(last) =
+            entries.last().filter(|_| entries.len() == entries_max(page_size) || bytes >= PAGE_BYTES_MAX)
+        {
+            return Listed { next: last.next.clone(), entries };
+        }
+        bytes += entry.encoded_len();
+        entries.push(entry);
+    }
+    Listed { entries, next }
 }
 
 /// Merges the shards' records into one page.
@@ -158,14 +182,13 @@ impl Merge<'_> {
             last = found.last();
         }
         let next = last.map(|place| token(&list, &place, self.query.now())).unwrap_or_default();
-        let places: Vec<Place> = found.matches.keys().copied().collect();
-        let keys = places.iter().map(RunKey::of_place).collect();
+        let keys = found.matches.keys().map(RunKey::of_place).collect();
+        let tokens = found.matches.keys().map(|place| token(&list, place, self.query.now())).collect();
         Ok(Page {
             executions: found.matches.into_values().map(|(info, _)| self.shown(info)).collect(),
             keys,
             next,
-            places,
-            now: self.query.now(),
+            tokens,
         })
     }
 
@@ -221,6 +244,25 @@ pub(super) fn out_of_time() -> Reject {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn merged_pages_skip_nothing_wherever_each_shard_stops() {
+        let of_shard = |shard: u8, after: &[u8], size: usize| {
+            let rest = Vec::from_iter((1..40_u8).filter(|at| at % 7 % 3 == shard && after < &[*at][..]));
+            let entries = rest.iter().take(size).map(|at| Entry { next: vec![*at].into(), ..Default::default() });
+            Listed { entries: entries.collect(), next: Vec::from_iter(rest.get(size).map(|_| rest[size - 1])).into() }
+        };
+        for sizes in [[5, 5, 5], [1, 5, 2], [5, 5, 1]] {
+            let (mut seen, mut page) = (Vec::new(), Listed::default());
+            while seen.is_empty() || !page.next.is_empty() {
+                let parts = (0..).zip(sizes).map(|(shard, size)| of_shard(shard, &page.next, size));
+                page = parts.fold(Listed::default(), |all, part| merge_pages(all, part, 5));
+                assert!((1..=5).contains(&page.entries.len()));
+                seen.extend(page.entries.iter().map(|entry| entry.next[0]));
+            }
+            assert_eq!(seen, Vec::from_iter(1..40), "{sizes:?}");
+        }
+    }
 
     #[test]
     fn a_page_is_full_with_its_number_of_entries_or_its_size() {

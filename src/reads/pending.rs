@@ -1,38 +1,22 @@
 //! Details of an open run that DescribeWorkflowExecution lacks: its timers, and why its workflow task keeps failing.
 
-use std::collections::BTreeMap;
-
 use proto::temporal::api::common::v1::Payload;
 use proto::temporal::api::failure::v1::failure::FailureInfo;
 use proto::temporal::api::failure::v1::Failure;
 use proto::temporal::api::history::v1::history_event::Attributes;
-use proto::temporal::api::history::v1::HistoryEvent;
-use statemachine::deployment::{route, Version};
+use statemachine::deployment::route;
 use statemachine::reject::Decided;
 use statemachine::tables::{self, RunKey};
 use statemachine::text::pascal_case;
 use statemachine::{state, Fault, Kv};
 
 use super::describe::resolve;
+pub use super::requests::Pending;
 
 /// Maximum number of pending activities, children and timers whose initiating events are returned.
 const FIRST_EVENTS_MAX: usize = 20;
 /// How many event batches are searched, from the end of the history, for the workflow task's failure.
 const BATCHES_MAX: usize = 200;
-
-#[derive(Debug, Clone, Default)]
-pub struct Pending {
-    /// The pending timers, earliest first.
-    pub timers: Vec<state::Timer>,
-    /// The events that began the oldest open activities, children and timers.
-    pub first_events: Vec<HistoryEvent>,
-    /// The latest recorded workflow task failure, if the task keeps failing.
-    pub task_failure: Option<Failure>,
-    /// The version that gets the run's workflow tasks and queries.
-    pub version: Option<Version>,
-    /// The versions for which activities wait, by activity id.
-    pub activity_versions: BTreeMap<String, Version>,
-}
 
 pub fn pending(kv: &dyn Kv, namespace_id: &str, workflow_id: &str, run_id: &str) -> Decided<Pending> {
     let (key, run) = resolve(kv, namespace_id, workflow_id, run_id)?;

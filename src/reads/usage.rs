@@ -1,20 +1,12 @@
 //! Measures what a namespace stores.
 
-use proto::temporal::api::enums::v1::WorkflowExecutionStatus as Status;
 use statemachine::reject::Decided;
 use statemachine::tables::List;
 use statemachine::{state, Kv, Reject};
 
-use super::count::count;
 use super::page::out_of_time;
 use super::query::Query;
 use super::records::Records;
-
-/// Returns the number of open workflows.
-pub fn open_workflows(shards: &[&dyn Kv], namespace: &state::Namespace, in_time: &dyn Fn() -> bool) -> Decided<i64> {
-    let query = format!("ExecutionStatus = '{}'", super::query::literal::status_name(Status::Running));
-    Ok(count(shards, (namespace, List::Workflows), &query, in_time)?.count)
-}
 
 /// Returns the size of the histories of closed workflows. Reads the record of every run.
 pub fn stored_bytes(shards: &[&dyn Kv], namespace: &state::Namespace, in_time: &dyn Fn() -> bool) -> Decided<i64> {

@@ -17,9 +17,8 @@ use statemachine::tables::List;
 use statemachine::time::nanos_of_timestamp;
 use statemachine::{state, Kv, Reject};
 
-pub use super::count::count;
-pub use super::count::count_of;
-use super::page::{start_of_page, Merge};
+pub use super::count::{count, to_response};
+use super::page::{entries_max, start_of_page, Merge};
 pub use super::page::{Page, PageRequest};
 use super::query::{Comparison, Field, Filter, Query, System};
 use super::search_attributes::Value;
@@ -27,15 +26,19 @@ use super::search_attributes::Value;
 /// Maximum and default number of entries in a page.
 pub const PAGE_ENTRIES_MAX: usize = 1000;
 
-/// Lists the executions of a namespace that match a query. `shards` are read views of all data shards.
-pub fn list(
+/// Like [`list_at`], at the current time.
+pub fn list(shards: &[&dyn Kv], list: (&state::Namespace, List), query: &str, page: &PageRequest<'_>) -> Decided<Page> {
+    list_at(shards, list, (query, clock::now()), page)
+}
+
+/// Lists the executions of a namespace that match a query. `now` is the value of `NOW()` if this is the first page.
+pub fn list_at(
     shards: &[&dyn Kv],
     (namespace, list): (&state::Namespace, List),
-    query: &str,
+    (query, now): (&str, i64),
     page: &PageRequest<'_>,
 ) -> Decided<Page> {
-    let (_, now) = start_of_page(list.id(&namespace.id), page.after)?;
-    let now = now.unwrap_or_else(clock::now);
+    let now = start_of_page(list.id(&namespace.id), page.after)?.1.unwrap_or(now);
     let query = Query::for_list_at(query, &namespace.search_attributes, list, now).map_err(Reject::from)?;
     page_of(shards, (namespace, list), &query, page)
 }
@@ -112,8 +115,7 @@ pub fn page_of(
     query: &Query,
     page: &PageRequest<'_>,
 ) -> Decided<Page> {
-    let entries = usize::try_from(page.size).ok().filter(|n| (1..=PAGE_ENTRIES_MAX).contains(n));
-    let merge = Merge { namespace, list, query, entries: entries.unwrap_or(PAGE_ENTRIES_MAX), in_time: page.in_time };
+    let merge = Merge { namespace, list, query, entries: entries_max(page.size), in_time: page.in_time };
     merge.page(shards, &start_of_page(list.id(&namespace.id), page.after)?.0)
 }
 

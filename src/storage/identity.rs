@@ -17,7 +17,7 @@ const DISCARDED: &str = "discarded";
 const INCARNATION_BYTES: usize = 16;
 
 /// What a node remembers beside its replicas, each in a small file of the data directory.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Note {
     /// The incarnations with which the cluster was founded.
     Founders,
@@ -29,6 +29,8 @@ pub enum Note {
     Rival,
     /// Whether this standby has claimed its primary's place.
     Claimed,
+    /// Whether this standby's primary has a lease.
+    PrimaryHasLease,
     /// Another cluster has called this node as its member.
     Called,
     /// The request id of the `everstep init` that has restored this directory.
@@ -38,12 +40,13 @@ pub enum Note {
 }
 
 impl Note {
-    const ALL: [Self; 8] = [
+    const ALL: [Self; 9] = [
         Self::Founders,
         Self::Started,
         Self::Standby,
         Self::Rival,
         Self::Claimed,
+        Self::PrimaryHasLease,
         Self::Called,
         Self::RestoredBy,
         Self::Uptime,
@@ -56,6 +59,7 @@ impl Note {
             Self::Standby => "has-standby",
             Self::Rival => "rival",
             Self::Claimed => "claimed",
+            Self::PrimaryHasLease => "primary-has-lease",
             Self::Called => "called",
             Self::RestoredBy => "restored-by",
             Self::Uptime => "uptime",

@@ -64,7 +64,7 @@ impl Bench {
     }
 
     fn term(&self) -> u64 {
-        self.node.router().directory.leaderships()[&SYSTEM_SHARD].borrow().term
+        self.node.router().directory.leadership(SYSTEM_SHARD).borrow().term
     }
 
     fn by_node_2<T>(&self, message: T) -> Request<T> {

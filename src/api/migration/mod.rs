@@ -4,9 +4,11 @@
 pub(super) mod foreign_token;
 pub(super) mod gate;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use everstep_cluster::Target;
+use everstep_cluster::{Consistency, Target};
+use everstep_reads::requests::{GetCopies, GetStandalone};
 use proto::everstep::migration::v1::{op::Kind, Op};
 use proto::everstep::migration_service::v1::import_request::Item;
 use proto::everstep::migration_service::v1::migration_service_server::{self, SERVICE_NAME};
@@ -132,32 +134,29 @@ async fn copies(frontend: &Frontend, call: Call<GetCopiesRequest>) -> Result<Get
     if request.runs.len() > COPIES_MAX {
         return Err(Reject::invalid_argument(format!("a request names at most {COPIES_MAX} runs")).into());
     }
-    let directory = &frontend.router.directory;
-    let shards: std::collections::BTreeMap<_, _> =
-        directory.data_shards().into_iter().zip(frontend.read_all(deadline).await?).collect();
-    let shard_of = |workflow_id: &str| directory.shard_of(Target::Workflow { namespace_id: &id, workflow_id });
-    let runs: Vec<_> = request.runs.iter().map(|run| (shard_of(&run.workflow_id), run.clone())).collect();
-    let with_signals = request.with_signals;
-    let read = move |_: &dyn Fn() -> bool| {
-        let rows = |shard| shards.get(shard).ok_or(ApiError::Internal("a workflow has no shard"));
-        let copied = runs.iter().map(|(shard, run)| Ok(migration::copied(rows(shard)?, &id, run)?));
-        let signal_request_ids = match runs.first().filter(|_| with_signals) {
-            Some((shard, run)) => migration::signal_request_ids(rows(shard)?, &id, run)?,
-            None => Vec::new(),
-        };
-        Ok(GetCopiesResponse { runs: copied.collect::<Result<_, ApiError>>()?, signal_request_ids })
-    };
-    frontend.searches.run(deadline, read).await?
+    let mut by_shard = BTreeMap::<u32, Vec<usize>>::new();
+    for (position, run) in request.runs.iter().enumerate() {
+        let target = Target::Workflow { namespace_id: &id, workflow_id: &run.workflow_id };
+        by_shard.entry(frontend.router.directory.shard_of(target)).or_default().push(position);
+    }
+    let (mut copies, mut signal_request_ids) = (BTreeMap::new(), Vec::new());
+    for (shard, positions) in by_shard {
+        let runs = positions.iter().map(|position| request.runs[*position].clone()).collect();
+        let read =
+            GetCopies { namespace_id: id.clone(), runs, with_signals: request.with_signals && positions.contains(&0) };
+        let found = frontend.router.fetch(Target::Shard(shard), read, Consistency::Linearizable, deadline).await?;
+        copies.extend(positions.into_iter().zip(found.runs));
+        signal_request_ids.extend(found.signal_request_ids);
+    }
+    Ok(GetCopiesResponse { runs: copies.into_values().collect(), signal_request_ids })
 }
 
 async fn standalone(frontend: &Frontend, call: Call<GetStandaloneRequest>) -> Result<GetStandaloneResponse, ApiError> {
     let (request, named) = (&call.message, call.message.named.clone().unwrap_or_default());
     let namespace = find(frontend, &call, &request.namespace).await?;
     let id = namespace.ok_or_else(|| Reject::namespace_not_found(&request.namespace))?.id;
-    let shard = frontend.read(&id, &named.id, call.until(CALL_TIMEOUT)).await?;
-    let rows = migration::standalone::rows(&shard, &id, &named)?;
-    let close_time = rows.as_ref().and_then(migration::standalone::identify).map_or(0, |(_, time)| time);
-    Ok(GetStandaloneResponse { close_time, rows: rows.filter(|_| request.with_rows) })
+    let read = GetStandalone { namespace_id: id.clone(), named: Some(named.clone()), with_rows: request.with_rows };
+    frontend.read(&id, &named.id, read, call.until(CALL_TIMEOUT)).await
 }
 
 async fn import(frontend: &Frontend, call: Call<ImportRequest>) -> Result<(), ApiError> {

@@ -1,12 +1,10 @@
 //! Builds the responses that deliver tasks to workers, with the task token, the history and the attached queries.
 
 use bytes::Bytes;
-use everstep_base::blocking;
 use everstep_base::token::{QueryRef, TokenKind};
-use everstep_cluster::Queries;
-use everstep_raft::ReadView;
+use everstep_cluster::{Consistency, Queries, Target};
 use everstep_reads::history::Token;
-use everstep_reads::{self as reads};
+use everstep_reads::requests::{GetTaskHistory, HistoryPage};
 use prost::Name;
 use proto::everstep::peer::v1::QueryTask;
 use proto::temporal::api::common::v1::{WorkflowExecution, WorkflowType};
@@ -18,16 +16,12 @@ use proto::temporal::api::taskqueue::v1::TaskQueue;
 use proto::temporal::api::update::v1::Request;
 use proto::temporal::api::workflowservice::v1::{PollActivityTaskQueueResponse, PollWorkflowTaskQueueResponse};
 use proto::Message as _;
-use statemachine::tables::RunKey;
-use statemachine::time::{timestamp_if_set, SECOND};
-use statemachine::update::outcome::sent_with;
-use statemachine::{op, state};
+use statemachine::op;
+use statemachine::time::timestamp_if_set;
+use tokio::time::Instant;
 
 use crate::errors::ApiError;
 use crate::frontend::Frontend;
-
-/// The events of a run younger than this are assumed to be still in memory, so reading them does not block on the disk.
-const WRITTEN_LATELY: i64 = 60 * SECOND;
 
 /// Part of the history to send with a workflow task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,23 +32,23 @@ pub enum Events {
     New,
 }
 
-/// Builds the poll response for a started workflow task. `rows` must include the log entry that started the task.
-pub fn workflow_task(
+/// Builds the poll response for a started workflow task. `index` is that of the entry that started the task, or
+/// `None` if this node has applied it.
+pub async fn workflow_task(
     frontend: &Frontend,
-    rows: &ReadView,
+    (shard, index): (u32, Option<u64>),
     started: op::WorkflowTaskStarted,
     queries: Queries,
     events: Events,
+    deadline: Instant,
 ) -> Result<PollWorkflowTaskQueueResponse, ApiError> {
     let task = started.task.ok_or(ApiError::Internal("a started workflow task has no TaskRef"))?;
     let known = started.sticky || events == Events::New;
     let first = if known { started.previous_started_event_id + 1 } else { 1 };
-    let (key, run) = resolve(rows, &task)?;
-    let read = || reads::history::task_history(rows, key, &run, first);
-    // Reading a full history may block on the disk, unless the run is so young that its events are still in memory.
-    let is_new = known || started.started_time - run.start_time < WRITTEN_LATELY;
-    let (history, next) = if is_new { read()? } else { blocking::in_place(read)? };
-    let updates = sent_with(rows, key, &run, task.stamp)?;
+    let read = GetTaskHistory { task: Some(task.clone()), first_event_id: first, is_query: false };
+    let consistency = index.map_or(Consistency::Monotonic, Consistency::After);
+    let HistoryPage { history, next, updates, .. } =
+        frontend.router.fetch(Target::Shard(shard), read, consistency, deadline).await?;
     let next_page_token = page_token(frontend, &task, next)?;
     Ok(PollWorkflowTaskQueueResponse {
         task_token: frontend.tokens()?.seal(TokenKind::WorkflowTask, &task.namespace_id, &task),
@@ -62,7 +56,7 @@ pub fn workflow_task(
         previous_started_event_id: started.previous_started_event_id,
         started_event_id: task.started_event_id,
         attempt: started.attempt,
-        history: Some(history),
+        history,
         next_page_token,
         workflow_execution_task_queue: Some(normal_queue(started.task_queue)),
         scheduled_time: timestamp_if_set(started.scheduled_time),
@@ -89,20 +83,16 @@ fn message(update: Request, event_id: i64) -> Message {
     }
 }
 
-fn resolve(rows: &ReadView, task: &op::TaskRef) -> Result<(RunKey, Box<state::Run>), ApiError> {
-    Ok(reads::describe::resolve(rows, &task.namespace_id, &task.workflow_id, &task.run_id)?)
-}
-
 fn page_token(frontend: &Frontend, task: &op::TaskRef, next: Option<Token>) -> Result<Bytes, ApiError> {
     let tokens = frontend.tokens()?;
     Ok(next.map(|next| tokens.seal(TokenKind::HistoryPage, &task.namespace_id, &next)).unwrap_or_default())
 }
 
-/// Builds the response for a query without a workflow task. On a sticky queue `rows` is `None`, as the worker has the history.
-pub fn query_task(
+/// Builds the response for a query without a workflow task. On a sticky queue the worker has the history.
+pub async fn query_task(
     frontend: &Frontend,
-    rows: Option<&ReadView>,
     query: &QueryTask,
+    deadline: Instant,
 ) -> Result<PollWorkflowTaskQueueResponse, ApiError> {
     let task = op::TaskRef {
         namespace_id: query.namespace_id.clone(),
@@ -110,13 +100,13 @@ pub fn query_task(
         run_id: query.run_id.clone(),
         ..Default::default()
     };
-    let (history, next_page_token) = match rows {
-        Some(rows) => {
-            let (key, run) = resolve(rows, &task)?;
-            let (history, next) = blocking::in_place(|| reads::history::query_history(rows, key, &run, 1))?;
-            (history, page_token(frontend, &task, next)?)
+    let (history, next_page_token) = match query.sticky {
+        false => {
+            let read = GetTaskHistory { task: Some(task.clone()), first_event_id: 1, is_query: true };
+            let page = frontend.read(&task.namespace_id, &task.workflow_id, read, deadline).await?;
+            (page.history.unwrap_or_default(), page_token(frontend, &task, page.next)?)
         }
-        None => (History::default(), Bytes::new()),
+        true => (History::default(), Bytes::new()),
     };
     let name = QueryRef { asking_node: query.asking_node, id: query.id };
     Ok(PollWorkflowTaskQueueResponse {

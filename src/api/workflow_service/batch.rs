@@ -3,7 +3,8 @@
 use everstep_base::config::Limits;
 use everstep_batches as batches;
 use everstep_reads::query::Query;
-use everstep_reads::visibility::{self, PageRequest};
+use everstep_reads::requests::list_page::Filter;
+use everstep_reads::requests::{GetJob, ListKind};
 use proto::everstep::batch::v1::{op, Confirmation, Job, Op, Start, Stop};
 use proto::temporal::api::batch::v1::BatchOperationInfo;
 use proto::temporal::api::common::v1::{Execution, WorkflowExecution};
@@ -16,13 +17,13 @@ use proto::temporal::api::workflowservice::v1 as service;
 use proto::temporal::api::workflowservice::v1::start_batch_operation_request::Operation;
 use statemachine::batch::{is_running, type_of};
 use statemachine::op::op::Kind;
-use statemachine::tables::{self, List};
+use statemachine::tables::List;
 use statemachine::time::{timestamp, timestamp_if_set};
 use statemachine::{Reject, Rule};
 use tokio::time::Instant;
 
 use super::standalone::reason;
-use super::visibility::{open_token, seal_token, search_shards};
+use super::visibility::{count_matches, executions, list_page};
 use super::{activity_control, reset, workflow_options};
 use crate::call::Call;
 use crate::errors::ApiError;
@@ -99,11 +100,9 @@ pub(super) async fn read(
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
     let job_id = &call.message.job_id;
     validate::required("JobId", job_id)?;
-    let rows = frontend.read(&namespace.id, job_id, call.until(CALL_TIMEOUT)).await?;
-    let (key, job) = tables::batch_named(&rows, &namespace.id, job_id)?
-        .ok_or_else(|| Reject::not_found(format!("workflow not found for ID: {job_id}")))?;
-    let start = tables::batch_start(&rows, key)?.unwrap_or_default();
-    Ok((job, start.request.unwrap_or_default()))
+    let read = GetJob { namespace_id: namespace.id.clone(), job_id: job_id.clone() };
+    let found = frontend.read(&namespace.id, job_id, read, call.until(CALL_TIMEOUT)).await?;
+    Ok((found.job.unwrap_or_default(), found.request.unwrap_or_default()))
 }
 
 pub async fn list(
@@ -111,14 +110,11 @@ pub async fn list(
     call: Call<service::ListBatchOperationsRequest>,
 ) -> Result<service::ListBatchOperationsResponse, ApiError> {
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
-    let after = open_token(frontend, &namespace, &call.message.next_page_token)?;
-    let (size, deadline) = (call.message.page_size, call.until(CALL_TIMEOUT));
-    let page = search_shards(frontend, &namespace, deadline, move |rows, namespace, in_time| {
-        visibility::list(rows, (namespace, List::Batches), "", &PageRequest { size, after: &after, in_time })
-    })
-    .await?;
-    let next_page_token = seal_token(frontend, &namespace, &page)?;
-    let operation_info = page.executions.into_iter().map(listed).collect();
+    let (filter, deadline) = (Filter::Query(String::new()), call.until(CALL_TIMEOUT));
+    let position = (call.message.page_size, &call.message.next_page_token);
+    let (page, next_page_token) =
+        list_page(frontend, &namespace, (ListKind::Batches, filter), position, deadline).await?;
+    let operation_info = executions(page).map(listed).collect();
     Ok(service::ListBatchOperationsResponse { operation_info, next_page_token })
 }
 
@@ -196,10 +192,8 @@ fn listed(info: WorkflowExecutionInfo) -> BatchOperationInfo {
 /// Refuses a new batch job if its namespace already runs the maximum number. As in Temporal, jobs that start at the
 /// same moment may together exceed the limit.
 async fn check_room(frontend: &Frontend, namespace: &Namespace, deadline: Instant) -> Result<(), ApiError> {
-    let running = search_shards(frontend, namespace, deadline, |rows, namespace, in_time| {
-        visibility::count(rows, (namespace, List::Batches), "ExecutionStatus = 'Running'", in_time)
-    })
-    .await?;
+    let running =
+        count_matches(frontend, namespace, (ListKind::Batches, "ExecutionStatus = 'Running'".into()), deadline).await?;
     if running.count < frontend.config.batches.running_per_namespace {
         return Ok(());
     }

@@ -1,6 +1,6 @@
 //! Cancels, terminates and deletes workflows, and resets their sticky task queue.
 
-use everstep_reads as reads;
+use everstep_reads::requests::{GetQuarantines, GetRun};
 use proto::temporal::api::workflowservice::v1::{
     DeleteWorkflowExecutionRequest, DeleteWorkflowExecutionResponse, RequestCancelWorkflowExecutionRequest,
     RequestCancelWorkflowExecutionResponse, ResetStickyTaskQueueRequest, ResetStickyTaskQueueResponse,
@@ -58,16 +58,22 @@ pub async fn delete(
     let (workflow_id, deadline) = (&execution.workflow_id, call.until(CALL_TIMEOUT));
     // Resolve the run id before proposing. A deletion leaves no record behind, so a retried op without a run id could
     // delete the workflow's next run.
-    let rows = frontend.read(&namespace.id, workflow_id, deadline).await?;
-    let subject = Subject { namespace_id: namespace.id.clone(), id: workflow_id.clone(), ..Default::default() };
-    let run_id = match reads::describe::resolve(&rows, &namespace.id, workflow_id, &execution.run_id) {
-        Ok((_, run)) => run.run_id,
+    let read = GetRun {
+        namespace_id: namespace.id.clone(),
+        workflow_id: workflow_id.clone(),
+        run_id: execution.run_id.clone(),
+    };
+    let run_id = match frontend.read(&namespace.id, workflow_id, read, deadline).await {
+        Ok(found) => found.run.unwrap_or_default().run_id,
         // A workflow id can be quarantined without having a run. Propose the deletion with the nil run id, which
         // matches no run.
-        Err(_) if execution.run_id.is_empty() && tables::quarantine(&rows, &subject)?.is_some() => {
-            tables::id_text(&[0; 16])
+        Err(error @ ApiError::Reject(_)) if execution.run_id.is_empty() => {
+            let subjects =
+                vec![Subject { namespace_id: namespace.id.clone(), id: workflow_id.clone(), ..Default::default() }];
+            let found = frontend.read(&namespace.id, workflow_id, GetQuarantines { subjects }, deadline).await?;
+            found.rows.first().map(|_| tables::id_text(&[0; 16])).ok_or(error)?
         }
-        Err(error) => return Err(error.into()),
+        Err(error) => return Err(error),
     };
     let op =
         DeleteWorkflow { namespace: Some(namespace_metadata(&namespace)), workflow_id: workflow_id.clone(), run_id };

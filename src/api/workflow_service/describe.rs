@@ -1,6 +1,6 @@
 //! Describes one workflow.
 
-use everstep_reads as reads;
+use everstep_reads::requests::DescribeRun;
 use proto::temporal::api::workflowservice::v1::{DescribeWorkflowExecutionRequest, DescribeWorkflowExecutionResponse};
 
 use crate::call::Call;
@@ -14,12 +14,11 @@ pub async fn describe(
 ) -> Result<DescribeWorkflowExecutionResponse, ApiError> {
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
     let execution = validate::execution(call.message.execution.as_ref())?;
-    let rows = frontend.read(&namespace.id, &execution.workflow_id, call.until(CALL_TIMEOUT)).await?;
-    let now = everstep_base::clock::now();
-    let mut described =
-        reads::describe::describe(&rows, &namespace.id, &execution.workflow_id, &execution.run_id, now)?;
-    if frontend.config.features.signal_request_ids {
-        reads::describe::add_signals(&rows, &namespace.id, &mut described)?;
-    }
-    Ok(described)
+    let read = DescribeRun {
+        namespace_id: namespace.id.clone(),
+        workflow_id: execution.workflow_id.clone(),
+        run_id: execution.run_id.clone(),
+        with_signals: frontend.config.features.signal_request_ids,
+    };
+    frontend.read(&namespace.id, &execution.workflow_id, read, call.until(CALL_TIMEOUT)).await
 }

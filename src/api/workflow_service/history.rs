@@ -3,18 +3,17 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use everstep_base::blocking;
 use everstep_base::token::{bad_page_token, TokenKind};
-use everstep_cluster::Target;
+use everstep_cluster::{Consistency, Target};
 use everstep_raft::ReadView;
-use everstep_reads::history::{page_bytes, read, read_reverse, FromEvent, Request, Step, Token};
-use proto::temporal::api::common::v1::DataBlob;
-use proto::temporal::api::enums::v1::{HistoryEventFilterType, WorkflowExecutionStatus as Status};
-use proto::temporal::api::history::v1::History;
+use everstep_reads::history::{FromEvent, Request, Token};
+use everstep_reads::requests::{GetHistory, GetHistorySize, HistoryPage, Read};
+use proto::temporal::api::enums::v1::HistoryEventFilterType;
 use proto::temporal::api::workflowservice::v1::{
     GetWorkflowExecutionHistoryRequest, GetWorkflowExecutionHistoryResponse, GetWorkflowExecutionHistoryReverseRequest,
     GetWorkflowExecutionHistoryReverseResponse,
 };
+use proto::Message;
 use statemachine::tables::{self, RunKey};
 use statemachine::Reject;
 use tokio::time::{timeout_at, Instant};
@@ -64,54 +63,56 @@ pub async fn get(
     }
     let timeout = frontend.config.frontend.history_poll_timeout;
     let end = Instant::now() + call.remaining().map_or(timeout, |left| left.saturating_sub(TIME_BUFFER).min(timeout));
-    let deadline = call.until(CALL_TIMEOUT);
     let mut _waiting = request.wait.then(|| frontend.quotas.enter(&namespace, LongPoll::History)).transpose()?;
-    let mut rows = match await_early_close(frontend, &namespace.id, &request, end).await {
-        Some(rows) => rows,
-        None => frontend.read(&namespace.id, &request.workflow_id, deadline).await?,
+    let target = Target::Workflow { namespace_id: &namespace.id, workflow_id: &execution.workflow_id };
+    let read = |request: &Request| GetHistory {
+        namespace_id: namespace.id.clone(),
+        request: Some(request.clone()),
+        is_reverse: false,
+    };
+    let mut found = match await_early_close(frontend, &namespace.id, &request, end).await {
+        Some(rows) => read(&request).run(&rows, &|| true)?,
+        None => read_page(frontend, &call, target, read(&request), Consistency::Linearizable).await?,
     };
     // As on Temporal, the first read of a running workflow's close event waits without being asked to.
-    if request.close_event_only && !request.wait && request.token.is_none() {
-        let found = everstep_reads::describe::resolve(&rows, &namespace.id, &request.workflow_id, &request.run_id);
-        request.wait = found.is_ok_and(|(_, run)| run.status() == Status::Running);
-        _waiting = request.wait.then(|| frontend.quotas.enter(&namespace, LongPoll::History)).transpose()?;
+    let has_no_close = || found.raw.is_empty() && found.history.as_ref().is_none_or(|it| it.encoded_len() == 0);
+    if request.close_event_only && !request.wait && request.token.is_none() && has_no_close() {
+        (request.wait, _waiting) = (true, Some(frontend.quotas.enter(&namespace, LongPoll::History)?));
+        found = read_page(frontend, &call, target, read(&request), Consistency::Monotonic).await?;
     }
     let mut watch = None;
-    loop {
-        let bytes = page_bytes(&rows, &namespace.id, &request)?;
-        let reservation = frontend.memory.reserve_answer(&call, bytes).await?;
-        let found = || read(&rows, &namespace.id, &request);
-        // The close event is one recently written row, but reading a full page may block on the disk.
-        let found = if request.close_event_only { found() } else { blocking::in_place(found) };
-        let (run_id, token) = match found? {
-            Step::Page { history, raw, next } => return page(frontend, &namespace.id, (history, raw), next),
-            Step::Wait { run_id, token, .. } => (run_id, token),
-        };
-        drop(reservation);
-        match &mut watch {
-            // Start watching the run and then read it again, so that a change just before the watch began is not
-            // missed.
-            None => watch = Some(frontend.watch(&namespace.id, &request.workflow_id, &run_id)),
-            Some(watch) => {
-                let draining = frontend.server.draining();
-                let over = tokio::select! {
-                    waited = timeout_at(end, watch.changed()) => waited.is_err() || Instant::now() >= end,
-                    // This node is shutting down: end the long poll, so that the client retries on another node.
-                    () = draining.wait() => true,
-                };
-                if over {
-                    return page(frontend, &namespace.id, Default::default(), message.wait_new_event.then_some(token));
-                }
-            }
+    while let Some(token) = found.next.take_if(|_| found.must_wait) {
+        request.token = Some(token.clone());
+        if !frontend.await_change(target, &token.run_id, &mut watch, end).await {
+            found.next = message.wait_new_event.then_some(token);
+            break;
         }
-        request.token = Some(token);
-        let target = Target::Workflow { namespace_id: &namespace.id, workflow_id: &request.workflow_id };
-        let shard = frontend.router.directory.shard_of(target);
-        rows = match frontend.router.directory.local(shard) {
-            Some(rows) => rows,
-            None => return Err(ApiError::Unavailable(format!("shard {shard} is not on this node"))),
-        };
+        found = read_page(frontend, &call, target, read(&request), Consistency::Monotonic).await?;
     }
+    Ok(GetWorkflowExecutionHistoryResponse {
+        history: Some(found.history.unwrap_or_default()),
+        raw_history: found.raw,
+        next_page_token: seal_token(frontend, TokenKind::HistoryPage, &namespace.id, found.next)?,
+        ..Default::default()
+    })
+}
+
+/// Reads a page once it has its share of memory. A close event is usually small, and needs none.
+async fn read_page<T>(
+    frontend: &Frontend,
+    call: &Call<T>,
+    target: Target<'_>,
+    read: GetHistory,
+    consistency: Consistency,
+) -> Result<HistoryPage, ApiError> {
+    let (router, deadline) = (&frontend.router, call.until(CALL_TIMEOUT));
+    if read.request.as_ref().is_some_and(|request| request.close_event_only) {
+        return Ok(router.fetch(target, read, consistency, deadline).await?);
+    }
+    let size = GetHistorySize { namespace_id: read.namespace_id.clone(), request: read.request.clone() };
+    let bytes = router.fetch(target, size, consistency, deadline).await?.value as usize;
+    let _reservation = frontend.memory.reserve_answer(call, bytes).await?;
+    Ok(router.fetch(target, read, Consistency::Monotonic, deadline).await?)
 }
 
 /// Waits a little for the close of a named run that this replica has as open, and returns the rows after it. They need no
@@ -128,7 +129,7 @@ async fn await_early_close(
     let key = RunKey::new(namespace_id, workflow_id, run_id)?;
     let (target, called) = (Target::Workflow { namespace_id, workflow_id }, everstep_cluster::now());
     let (directory, draining) = (&frontend.router.directory, frontend.server.draining());
-    let mut watch = frontend.watch(namespace_id, workflow_id, run_id);
+    let mut watch = directory.watch(target, run_id);
     let closed = async {
         let close_time = |rows: &ReadView| Some(tables::run(rows, key).ok()??.close_time);
         close_time(&frontend.router.read_own_writes(target).await?).filter(|closed| *closed == 0)?;
@@ -164,27 +165,11 @@ pub async fn get_reverse(
         raw: false,
         token: open_token(frontend, TokenKind::ReverseHistoryPage, &namespace.id, &message.next_page_token)?,
     };
-    let rows = frontend.read(&namespace.id, &request.workflow_id, call.until(CALL_TIMEOUT)).await?;
-    let bytes = page_bytes(&rows, &namespace.id, &request)?;
-    let _reservation = frontend.memory.reserve_answer(&call, bytes).await?;
-    let (history, next) = blocking::in_place(|| read_reverse(&rows, &namespace.id, &request))?;
+    let target = Target::Workflow { namespace_id: &namespace.id, workflow_id: &execution.workflow_id };
+    let read = GetHistory { namespace_id: namespace.id.clone(), request: Some(request), is_reverse: true };
+    let HistoryPage { history, next, .. } = read_page(frontend, &call, target, read, Consistency::Linearizable).await?;
     let next_page_token = seal_token(frontend, TokenKind::ReverseHistoryPage, &namespace.id, next)?;
-    Ok(GetWorkflowExecutionHistoryReverseResponse { history: Some(history), next_page_token })
-}
-
-fn page(
-    frontend: &Frontend,
-    namespace_id: &str,
-    (history, raw_history): (History, Vec<DataBlob>),
-    next: Option<Token>,
-) -> Result<GetWorkflowExecutionHistoryResponse, ApiError> {
-    let next_page_token = seal_token(frontend, TokenKind::HistoryPage, namespace_id, next)?;
-    Ok(GetWorkflowExecutionHistoryResponse {
-        history: Some(history),
-        raw_history,
-        next_page_token,
-        ..Default::default()
-    })
+    Ok(GetWorkflowExecutionHistoryReverseResponse { history, next_page_token })
 }
 
 fn page_size(frontend: &Frontend, asked: i32) -> i32 {

@@ -1,12 +1,10 @@
 //! Reads that the web UI needs but Temporal's API has no RPC for. Each function takes the request type of the most
 //! similar RPC, and requires the same role as that RPC.
 
-use std::time::Duration;
-
-use everstep_base::blocking;
 use everstep_base::clock::now;
 use everstep_reads::attention::{self, Attention, Reason};
-use everstep_reads::pending::{self, Pending};
+use everstep_reads::pending::Pending;
+use everstep_reads::requests::{scope, Cost, CountTrend, FindStuckRuns, GetPending, ListKind};
 use everstep_reads::schedules;
 use everstep_reads::trend::Trend;
 use futures::{stream, StreamExt};
@@ -14,8 +12,7 @@ use proto::everstep::batch::v1::Job;
 use proto::temporal::api::schedule::v1::ScheduleSpec;
 use proto::temporal::api::workflowservice::v1 as service;
 use statemachine::deployment::version;
-use statemachine::{QueueKey, Reject};
-use tokio::time::Instant;
+use statemachine::QueueKey;
 
 use super::batch;
 use super::visibility::search_shards;
@@ -24,9 +21,6 @@ use crate::errors::ApiError;
 use crate::frontend::{Frontend, CALL_TIMEOUT};
 use crate::{validate, BacklogHistory};
 
-/// Time limit for scanning a namespace's runs. Runs not reached by then are left out, and the result is marked as
-/// incomplete.
-const SEARCH_TIME: Duration = Duration::from_secs(4);
 /// Number of task queues that are described at the same time.
 const QUEUES_TOGETHER: usize = 8;
 
@@ -36,8 +30,12 @@ pub async fn pending(
 ) -> Result<Pending, ApiError> {
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
     let execution = validate::execution(call.message.execution.as_ref())?;
-    let rows = frontend.read(&namespace.id, &execution.workflow_id, call.until(CALL_TIMEOUT)).await?;
-    Ok(blocking::in_place(|| pending::pending(&rows, &namespace.id, &execution.workflow_id, &execution.run_id))?)
+    let read = GetPending {
+        namespace_id: namespace.id.clone(),
+        workflow_id: execution.workflow_id.clone(),
+        run_id: execution.run_id.clone(),
+    };
+    frontend.read(&namespace.id, &execution.workflow_id, read, call.until(CALL_TIMEOUT)).await
 }
 
 pub async fn attention(
@@ -45,14 +43,8 @@ pub async fn attention(
     call: Call<service::ListWorkflowExecutionsRequest>,
 ) -> Result<Attention, ApiError> {
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
-    let mut found = search_shards(frontend, &namespace, call.until(CALL_TIMEOUT), |shards, namespace, in_time| {
-        let mut found = Attention::default();
-        for rows in shards {
-            attention::search(*rows, namespace, now(), &share(shards.len(), in_time), &mut found)?;
-        }
-        Ok(found)
-    })
-    .await?;
+    let search = FindStuckRuns { scope: Some(scope(&namespace, ListKind::Workflows)) };
+    let mut found = Attention::from(search_shards(frontend, &namespace, search, call.until(CALL_TIMEOUT)).await?);
     let reasons: Vec<Reason> = found.groups.keys().cloned().collect();
     let served = stream::iter(reasons).map(|reason| async {
         let Reason::NoWorker { queue, task_type, version } = reason.clone() else { return None };
@@ -73,22 +65,15 @@ pub async fn trend(
     call: Call<service::CountWorkflowExecutionsRequest>,
 ) -> Result<Trend, ApiError> {
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
-    let mut trend = search_shards(frontend, &namespace, call.until(CALL_TIMEOUT), |shards, namespace, in_time| {
-        let mut trend = Trend::until(now());
-        for (rows, closed) in shards.iter().flat_map(|rows| [(rows, false), (rows, true)]) {
-            trend.count(*rows, namespace, closed, &share(2 * shards.len(), in_time))?;
-        }
-        Ok(trend)
-    })
-    .await?;
+    let scope = scope(&namespace, ListKind::Workflows);
+    let mut trend = Trend::until(scope.now);
+    let counts =
+        search_shards(frontend, &namespace, CountTrend { scope: Some(scope) }, call.until(CALL_TIMEOUT)).await?;
+    let periods = |counts: Vec<u64>| counts.try_into().map_err(|_| ApiError::Internal("a trend has other periods"));
+    (trend.started, trend.failed) = (periods(counts.started)?, periods(counts.failed)?);
+    trend.counted_from = counts.counted_from;
     backlogs.fill(&namespace.id, &mut trend);
     Ok(trend)
-}
-
-/// Returns a "may continue" check for one part of a search, which gets 1/`parts` of `SEARCH_TIME` from now.
-fn share(parts: usize, in_time: &dyn Fn() -> bool) -> impl Fn() -> bool + '_ {
-    let end = Instant::now() + SEARCH_TIME.div_f64(parts as f64);
-    move || Instant::now() < end && in_time()
 }
 
 /// Returns a batch operation's job, and the request that started it.
@@ -107,7 +92,5 @@ pub async fn preview(
     frontend.namespace(&call, &call.message.namespace).await?;
     let deadline = call.until(CALL_TIMEOUT);
     let spec = call.message.schedule.and_then(|schedule| schedule.spec).unwrap_or_default();
-    let previewed: Result<_, Reject> =
-        frontend.searches.run(deadline, move |_| schedules::preview(&spec, now())).await?;
-    Ok(previewed?)
+    Ok(frontend.router.run(Cost::Long, deadline, move |_| Ok(schedules::preview(&spec, now())?)).await?)
 }

@@ -152,7 +152,7 @@ impl UpdateWithStartCall {
         };
         let workflow_id = &self.start.workflow_id;
         let done = frontend.propose(&namespace.id, workflow_id, Kind::UpdateWithStart(op), self.deadline).await;
-        let Done { shard, index, answer, .. } = done.map_err(|error| match error {
+        let Done { index, answer, .. } = done.map_err(|error| match error {
             ApiError::Reject(reject) => call_error(status(&reject), aborted_status()).into(),
             error => error,
         })?;
@@ -164,9 +164,8 @@ impl UpdateWithStartCall {
         if let Some(reject) = update_refused {
             return Ok(Err(Refused { started, reject: Reject(Box::new(reject)) }));
         }
-        let rows = frontend.read_after(shard, index, self.deadline).await?;
         let wanted = UpdateWait { namespace_id: &namespace.id, workflow_id, stage: self.stage, end: self.end };
-        match update::wait_for_admitted(frontend, rows, &wanted, update.unwrap_or_default()).await {
+        match update::wait_for_admitted(frontend, index, &wanted, update.unwrap_or_default()).await {
             Ok(update) => Ok(Ok(ExecuteMultiOperationResponse {
                 responses: vec![
                     Response { response: Some(response::Response::StartWorkflow(start_response(start))) },

@@ -4,23 +4,23 @@ use everstep_base::config::Limits;
 use everstep_base::token::TokenKind;
 use everstep_effects::nexus::handlers::find_endpoint;
 use everstep_reads::nexus as reads;
-use everstep_reads::visibility::{count as count_list, list as read_list, PageRequest};
+use everstep_reads::requests::list_page::Filter;
+use everstep_reads::requests::{DescribeOperation, GetOperationOutcome, ListKind};
 use proto::everstep::nexus::v1::{op::Kind, Command, Op, Start};
 use proto::everstep::standalone::v1::{answer as answered, Answer, Request, Started};
 use proto::temporal::api::enums::v1::NexusOperationWaitStage as Stage;
 use proto::temporal::api::workflowservice::v1 as service;
 use proto::Message;
-use statemachine::nexus::standalone::Execution;
-use statemachine::nexus::{command, operation};
+use statemachine::nexus::command;
 use statemachine::op::{answer, op};
 use statemachine::reject::code;
-use statemachine::tables::{self, List};
+use statemachine::tables;
 use statemachine::time::nanos_or_zero;
 use statemachine::{Reject, Rule};
 use tokio::time::Instant;
 
 use super::standalone::{check_request_id, length, wait, Step};
-use super::visibility::{open_token, seal_token, search_shards};
+use super::visibility::{count_matches, executions, list_page};
 use crate::call::Call;
 use crate::errors::ApiError;
 use crate::frontend::{namespace_metadata, require_registered, Frontend, Namespace, CALL_TIMEOUT};
@@ -144,9 +144,13 @@ pub async fn describe(
                 .map_err(|_| Reject::invalid_argument("invalid long poll token"))?,
         ),
     };
-    let described = wait(frontend, &namespace, &call, (&request.operation_id, &request.run_id), |rows, run_id| {
-        let execution = Execution::load(rows, &namespace.id, &request.operation_id, run_id)?;
-        let now = Seen { run_id: execution.row.run_id.clone(), writes: execution.row.writes };
+    let read = |run_id| DescribeOperation {
+        namespace_id: namespace.id.clone(),
+        request: Some(service::DescribeNexusOperationExecutionRequest { run_id, ..request.clone() }),
+    };
+    let described = wait(frontend, &namespace, &call, (&request.operation_id, &request.run_id), read, |described| {
+        let writes = described.info.as_ref().map_or(0, |info| info.state_transition_count);
+        let now = Seen { run_id: described.run_id.clone(), writes };
         match &seen {
             Some(seen) if seen.run_id != now.run_id => {
                 return Err(Reject::invalid_argument("long poll token does not match execution").into());
@@ -155,7 +159,6 @@ pub async fn describe(
             _ => {}
         }
         let long_poll_token = tokens.seal(TokenKind::OperationState, &namespace.id, &now);
-        let described = reads::describe(rows, execution, request, everstep_base::clock::now())?;
         Ok(Step::Done(service::DescribeNexusOperationExecutionResponse { long_poll_token, ..described }))
     });
     Ok(described.await?.unwrap_or_default())
@@ -170,11 +173,15 @@ pub async fn poll(
     check_ids(&request.operation_id, &request.run_id)?;
     let unknown = |_| Reject::invalid_argument(format!("unsupported wait_stage: {}", request.wait_stage));
     let stage = Stage::try_from(request.wait_stage).map_err(unknown)?;
-    let reached = wait(frontend, &namespace, &call, (&request.operation_id, &request.run_id), |rows, run_id| {
-        let execution = Execution::load(rows, &namespace.id, &request.operation_id, run_id)?;
-        Ok(match execution.pending().is_none_or(|row| stage == Stage::Started && operation::is_started(row)) {
-            true => Step::Done(reads::polled(execution)),
-            false => Step::Wait { run_id: execution.row.run_id },
+    let read = |run_id| GetOperationOutcome {
+        namespace_id: namespace.id.clone(),
+        operation_id: request.operation_id.clone(),
+        run_id,
+    };
+    let reached = wait(frontend, &namespace, &call, (&request.operation_id, &request.run_id), read, |found| {
+        Ok(match (found.wait_stage(), stage) {
+            (Stage::Closed, _) | (Stage::Started, Stage::Started) => Step::Done(found),
+            _ => Step::Wait { run_id: found.run_id },
         })
     });
     Ok(reached.await?.unwrap_or_default())
@@ -187,15 +194,10 @@ pub async fn list(
     let namespace = namespace_of(frontend, &call, &call.message.namespace).await?;
     let deadline = call.until(CALL_TIMEOUT);
     let service::ListNexusOperationExecutionsRequest { query, page_size, next_page_token, .. } = call.message;
-    let after = open_token(frontend, &namespace, &next_page_token)?;
-    let max = frontend.config.frontend.list_page_max;
-    let size = if page_size <= 0 { max } else { page_size.min(max) };
-    let page = search_shards(frontend, &namespace, deadline, move |rows, namespace, in_time| {
-        read_list(rows, (namespace, List::Operations), &query, &PageRequest { size, after: &after, in_time })
-    })
-    .await?;
-    let next_page_token = seal_token(frontend, &namespace, &page)?;
-    let operations = page.executions.into_iter().map(reads::listed).collect();
+    let (filter, position) = (Filter::Query(query), (page_size, &next_page_token));
+    let (page, next_page_token) =
+        list_page(frontend, &namespace, (ListKind::Operations, filter), position, deadline).await?;
+    let operations = executions(page).map(reads::listed).collect();
     Ok(service::ListNexusOperationExecutionsResponse { operations, next_page_token })
 }
 
@@ -206,10 +208,7 @@ pub async fn count(
     use service::count_nexus_operation_executions_response::AggregationGroup;
     let namespace = namespace_of(frontend, &call, &call.message.namespace).await?;
     let (deadline, query) = (call.until(CALL_TIMEOUT), call.message.query);
-    let counted = search_shards(frontend, &namespace, deadline, move |rows, namespace, in_time| {
-        count_list(rows, (namespace, List::Operations), &query, in_time)
-    })
-    .await?;
+    let counted = count_matches(frontend, &namespace, (ListKind::Operations, query), deadline).await?;
     let groups = counted
         .groups
         .into_iter()

@@ -68,7 +68,7 @@ impl Answer for service::PollNexusTaskQueueResponse {
     const TASK_TYPE: TaskType = TaskType::Nexus;
     const LONG_POLL: LongPoll = LongPoll::NexusTasks;
 
-    fn of_started(_: &Frontend, _: Started) -> Result<Option<Self>, ApiError> {
+    async fn of_started(_: &Frontend, _: Started, _: Instant) -> Result<Option<Self>, ApiError> {
         Ok(None)
     }
 

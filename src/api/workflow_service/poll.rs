@@ -14,7 +14,7 @@ use std::time::Duration;
 use everstep_auth::Grant;
 use everstep_base::telemetry::tasks::{polled, Poll};
 use everstep_base::telemetry::traces;
-use everstep_cluster::{Queries, Target};
+use everstep_cluster::Target;
 use everstep_matching::{PollRequest, PollResult, Started, UndeliveredTask, UnstartedTask};
 use proto::temporal::api::enums::v1::TaskQueueKind;
 use proto::temporal::api::taskqueue::v1::{PollerScalingDecision, TaskQueue};
@@ -23,7 +23,7 @@ use proto::temporal::api::workflowservice::v1::{
     PollWorkflowTaskQueueResponse,
 };
 use statemachine::op::op::Kind;
-use statemachine::op::{answer, Op, Poller, StartTask, TaskRef, WorkflowTaskStarted};
+use statemachine::op::{answer, Op, Poller, StartTask, TaskRef};
 use statemachine::reject::code;
 use statemachine::{QueueKey, Reject, TaskType};
 use tokio::sync::oneshot;
@@ -136,7 +136,7 @@ pub(super) trait Answer: Default {
     const LONG_POLL: LongPoll;
 
     /// Builds the response for a task that another op has already started for this poll.
-    fn of_started(frontend: &Frontend, started: Started) -> Result<Option<Self>, ApiError>;
+    async fn of_started(frontend: &Frontend, started: Started, deadline: Instant) -> Result<Option<Self>, ApiError>;
 
     /// Starts a task from matching and builds the response.
     async fn of_unstarted(
@@ -154,11 +154,13 @@ impl Answer for PollWorkflowTaskQueueResponse {
     const TASK_TYPE: TaskType = TaskType::Workflow;
     const LONG_POLL: LongPoll = LongPoll::WorkflowTasks;
 
-    fn of_started(frontend: &Frontend, started: Started) -> Result<Option<Self>, ApiError> {
-        match started.answer.workflow_task {
-            Some(task) => applied_here(frontend, *task, started.queries, started.shard).map(Some),
-            None => Ok(None),
-        }
+    async fn of_started(frontend: &Frontend, started: Started, deadline: Instant) -> Result<Option<Self>, ApiError> {
+        let Some(task) = started.answer.workflow_task else { return Ok(None) };
+        let (entry, events) = ((started.shard, None), assemble::Events::AsQueued);
+        let undelivered = UndeliveredTask::new(frontend.matching.clone(), started.shard, task.task.clone());
+        let response = assemble::workflow_task(frontend, entry, *task, started.queries, events, deadline).await?;
+        undelivered.delivered();
+        Ok(Some(response))
     }
 
     async fn of_unstarted(
@@ -181,7 +183,7 @@ impl Answer for PollActivityTaskQueueResponse {
     const TASK_TYPE: TaskType = TaskType::Activity;
     const LONG_POLL: LongPoll = LongPoll::ActivityTasks;
 
-    fn of_started(frontend: &Frontend, started: Started) -> Result<Option<Self>, ApiError> {
+    async fn of_started(frontend: &Frontend, started: Started, _: Instant) -> Result<Option<Self>, ApiError> {
         match started.answer.activity_task {
             Some(task) => assemble::activity_task(frontend, task).map(Some),
             None => Ok(None),
@@ -239,7 +241,7 @@ pub(super) async fn wait<T: Answer>(
             }
             PollResult::Started(started) => {
                 (more_pollers, backlog) = (started.more_pollers, started.backlog);
-                T::of_started(frontend, *started)
+                T::of_started(frontend, *started, times.start).await
             }
             PollResult::Task(unstarted) => {
                 (more_pollers, backlog) = (unstarted.more_pollers, unstarted.backlog);
@@ -374,11 +376,7 @@ async fn workflow_task(
     deadline: Instant,
 ) -> Result<Option<PollWorkflowTaskQueueResponse>, ApiError> {
     if let Some(query) = &unstarted.query {
-        let rows = match query.sticky {
-            true => None,
-            false => Some(frontend.read(&query.namespace_id, &query.workflow_id, deadline).await?),
-        };
-        let response = assemble::query_task(frontend, rows.as_ref(), query)?;
+        let response = assemble::query_task(frontend, query, deadline).await?;
         unstarted.done();
         return Ok(Some(response));
     }
@@ -386,8 +384,15 @@ async fn workflow_task(
     let answer::Kind::WorkflowTaskStarted(started) = done.answer else {
         return Err(ApiError::Internal("unexpected answer to StartTask for a workflow task"));
     };
-    let rows = frontend.read_after(done.shard, done.index, deadline).await?;
-    let response = assemble::workflow_task(frontend, &rows, *started, done.queries, assemble::Events::AsQueued)?;
+    let response = assemble::workflow_task(
+        frontend,
+        (done.shard, Some(done.index)),
+        *started,
+        done.queries,
+        assemble::Events::AsQueued,
+        deadline,
+    )
+    .await?;
     undelivered.delivered();
     Ok(Some(response))
 }
@@ -445,21 +450,6 @@ fn task_of(answer: &answer::Kind) -> Option<TaskRef> {
         answer::Kind::ActivityTaskStarted(started) => started.task.clone(),
         _ => None,
     }
-}
-
-/// Builds the response for a task whose start this node has already applied.
-fn applied_here(
-    frontend: &Frontend,
-    started: WorkflowTaskStarted,
-    queries: Queries,
-    shard: u32,
-) -> Result<PollWorkflowTaskQueueResponse, ApiError> {
-    let rows = frontend
-        .router
-        .directory
-        .local(shard)
-        .ok_or(ApiError::Internal("a task was started on a shard that this node does not have"))?;
-    assemble::workflow_task(frontend, &rows, started, queries, assemble::Events::AsQueued)
 }
 
 #[cfg(test)]

@@ -7,9 +7,9 @@
 use std::time::Duration;
 
 use everstep_base::token::{bad_task_token, QueryRef, TokenKind};
-use everstep_cluster::{Buffered, SYSTEM_SHARD};
+use everstep_cluster::{Buffered, Target, SYSTEM_SHARD};
 use everstep_matching::{QueryAnswer, QueryError, QueryRequest, QUERY_WINDOW};
-use everstep_reads as reads;
+use everstep_reads::requests::{FoundRun, GetRun};
 use proto::everstep::peer::v1::QueryTask;
 use proto::temporal::api::enums::v1::{
     QueryRejectCondition, QueryResultType, ResourceExhaustedCause, WorkerDeploymentVersionStatus,
@@ -21,7 +21,7 @@ use proto::temporal::api::query::v1::{QueryRejected, WorkflowQuery};
 use proto::temporal::api::workflowservice::v1::{
     QueryWorkflowRequest, QueryWorkflowResponse, RespondQueryTaskCompletedRequest, RespondQueryTaskCompletedResponse,
 };
-use statemachine::deployment::{route, Version};
+use statemachine::deployment::Version;
 use statemachine::reject::code;
 use statemachine::{state, tables, QueueKey, Reject, TaskType};
 use tokio::time::{timeout_at, Instant};
@@ -50,20 +50,24 @@ pub async fn query(
     let _waiting = frontend.quotas.enter(&namespace, LongPoll::Query)?;
     let (mut run_id, mut watch) = (execution.run_id, None);
     loop {
-        let rows = frontend.read(&namespace.id, &execution.workflow_id, deadline).await?;
-        let (_, run) = reads::describe::resolve(&rows, &namespace.id, &execution.workflow_id, &run_id)?;
-        let version = route::of_workflow(&route::Stored(&rows), &run)?;
-        drop(rows);
+        let read = GetRun {
+            namespace_id: namespace.id.clone(),
+            workflow_id: execution.workflow_id.clone(),
+            run_id: run_id.clone(),
+        };
+        let FoundRun { run, version } = frontend.read(&namespace.id, &execution.workflow_id, read, deadline).await?;
+        let run = Box::new(run.unwrap_or_default());
         if let Some(status) = rejected_status(&run, condition) {
             let query_rejected = Some(QueryRejected { status: status as i32 });
             return Ok(QueryWorkflowResponse { query_rejected, ..Default::default() });
         }
         if first_task_comes(&run, everstep_base::clock::now(), deadline.saturating_duration_since(Instant::now())) {
             run_id.clone_from(&run.run_id);
+            let target = Target::Workflow { namespace_id: &namespace.id, workflow_id: &execution.workflow_id };
             match &mut watch {
                 // Start watching the run and then read it again, so that a change just before the watch began is not
                 // missed.
-                None => watch = Some(frontend.watch(&namespace.id, &execution.workflow_id, &run_id)),
+                None => watch = Some(frontend.router.directory.watch(target, &run_id)),
                 Some(watch) => drop(timeout_at(deadline, watch.changed()).await),
             }
             continue;

@@ -113,10 +113,10 @@ async fn response(
         return Err(ApiError::Internal("unexpected answer to CompleteWorkflowTask"));
     };
     let workflow_task = match answer.new_task {
-        Some(started) => {
-            let rows = frontend.read_after(shard, index, deadline).await?;
-            Some(assemble::workflow_task(frontend, &rows, *started, queries, assemble::Events::New)?)
-        }
+        Some(started) => Some(
+            assemble::workflow_task(frontend, (shard, Some(index)), *started, queries, assemble::Events::New, deadline)
+                .await?,
+        ),
         None => None,
     };
     let activities = answer.activities.into_iter().map(|started| assemble::activity_task(frontend, started));

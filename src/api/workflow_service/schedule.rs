@@ -1,9 +1,8 @@
 //! Creates, reads, changes and deletes schedules.
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
-use everstep_reads::schedules;
-use everstep_reads::visibility::PageRequest;
+use everstep_cluster::{Consistency, Target};
+use everstep_reads::requests::list_page::Filter;
+use everstep_reads::requests::{CheckTimeZone, DescribeSchedule, GetMatchingTimes, GetSchedule, ListKind};
 use proto::everstep::migration::v1::PutSchedule;
 use proto::everstep::schedule::v1::{answer, op, Answer, Create, Delete, Op, Patch, Update};
 use proto::temporal::api::common::v1::SearchAttributes;
@@ -14,11 +13,11 @@ use statemachine::op::answer::Kind as AnswerKind;
 use statemachine::op::op::Kind;
 use statemachine::op::NamespaceMetadata;
 use statemachine::time_zones::Rules;
-use statemachine::{schedule, tables, Rule};
+use statemachine::Rule;
 use tokio::time::Instant;
 
-use super::schedule_actions::up_to_date_rows;
-use super::visibility::{open_token, seal_token, search_shards};
+use super::schedule_actions::await_actions;
+use super::visibility::{count_matches, list_page};
 use crate::call::Call;
 use crate::errors::ApiError;
 use crate::frontend::{namespace_metadata, require_registered, Frontend, Namespace, CALL_TIMEOUT};
@@ -98,9 +97,7 @@ async fn check_zone(
 ) -> Result<(), ApiError> {
     let spec = definition.and_then(|definition| definition.spec.as_ref());
     let Some(spec) = spec.filter(|spec| !Rules::always_have(&spec.timezone_name)).cloned() else { return Ok(()) };
-    let rows = frontend.read(&namespace.id, schedule_id, deadline).await?;
-    let check = move |_: &dyn Fn() -> bool| schedule::spec::check_zone(&spec, Rules::of_shard(&rows)?);
-    Ok(frontend.searches.run(deadline, check).await??)
+    frontend.read(&namespace.id, schedule_id, CheckTimeZone { spec: Some(spec) }, deadline).await.map(drop)
 }
 
 async fn propose(
@@ -120,16 +117,11 @@ pub async fn describe(
 ) -> Result<service::DescribeScheduleResponse, ApiError> {
     let namespace = namespace(frontend, &call, &call.message.namespace).await?;
     let deadline = call.until(CALL_TIMEOUT);
-    let rows = up_to_date_rows(frontend, &namespace, &call.message.schedule_id, deadline).await?;
-    let search =
-        move |_: &dyn Fn() -> bool| schedules::describe(&rows, &namespace.id, &call.message.schedule_id, now());
-    Ok(frontend.searches.run(deadline, search).await??)
-}
-
-/// Returns the current time in nanoseconds.
-fn now() -> i64 {
-    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    i64::try_from(since_epoch.as_nanos()).unwrap_or(i64::MAX)
+    let schedule_id = &call.message.schedule_id;
+    await_actions(frontend, &namespace, schedule_id, deadline).await?;
+    let target = Target::Workflow { namespace_id: &namespace.id, workflow_id: schedule_id };
+    let read = DescribeSchedule { namespace_id: namespace.id.clone(), schedule_id: schedule_id.clone() };
+    Ok(frontend.router.fetch(target, read, Consistency::Monotonic, deadline).await?)
 }
 
 pub async fn update(
@@ -169,7 +161,7 @@ pub async fn patch(
         .is_some_and(|patch| patch.trigger_immediately.is_some() || !patch.backfill_request.is_empty());
     let (schedule_id, deadline) = (request.schedule_id.clone(), call.until(CALL_TIMEOUT));
     if starts_workflows {
-        drop(up_to_date_rows(frontend, &namespace, &schedule_id, deadline).await?);
+        await_actions(frontend, &namespace, &schedule_id, deadline).await?;
     }
     let op = op::Kind::Patch(Patch { namespace: Some(namespace_metadata(&namespace)), request: Some(call.message) });
     propose(frontend, &namespace, &schedule_id, op, deadline).await?;
@@ -182,10 +174,8 @@ pub async fn matching_times(
 ) -> Result<service::ListScheduleMatchingTimesResponse, ApiError> {
     let namespace = namespace(frontend, &call, &call.message.namespace).await?;
     let deadline = call.until(CALL_TIMEOUT);
-    let rows = frontend.read(&namespace.id, &call.message.schedule_id, deadline).await?;
-    let search =
-        move |goes_on: &dyn Fn() -> bool| schedules::matching_times(&rows, &namespace.id, &call.message, goes_on);
-    Ok(frontend.searches.run(deadline, search).await??)
+    let read = GetMatchingTimes { namespace_id: namespace.id.clone(), request: Some(call.message.clone()) };
+    frontend.read(&namespace.id, &call.message.schedule_id, read, deadline).await
 }
 
 pub async fn delete(
@@ -195,9 +185,8 @@ pub async fn delete(
     let namespace = namespace(frontend, &call, &call.message.namespace).await?;
     let (deadline, schedule_id) = (call.until(CALL_TIMEOUT), call.message.schedule_id);
     // Name the schedule by its UUID: a repeated op must not delete a later schedule with the same id.
-    let rows = frontend.read(&namespace.id, &schedule_id, deadline).await?;
-    let found = schedule::Schedule::load(&rows, &namespace.id, &schedule_id)?;
-    let id = tables::id_text(&found.key.run);
+    let read = GetSchedule { namespace_id: namespace.id.clone(), schedule_id: schedule_id.clone() };
+    let id = frontend.read(&namespace.id, &schedule_id, read, deadline).await?.uuid;
     let metadata = Some(namespace_metadata(&namespace));
     let op = op::Kind::Delete(Delete { namespace: metadata, schedule_id: schedule_id.clone(), id });
     propose(frontend, &namespace, &schedule_id, op, deadline).await?;
@@ -211,14 +200,10 @@ pub async fn list(
     let namespace = namespace(frontend, &call, &call.message.namespace).await?;
     let deadline = call.until(CALL_TIMEOUT);
     let service::ListSchedulesRequest { query, maximum_page_size, next_page_token, .. } = call.message;
-    let after = open_token(frontend, &namespace, &next_page_token)?;
-    let max = frontend.config.frontend.list_page_max;
-    let size = if maximum_page_size <= 0 { max } else { maximum_page_size.min(max) };
-    let (page, schedules) = search_shards(frontend, &namespace, deadline, move |rows, namespace, in_time| {
-        schedules::Search::new(rows, namespace, &query, now())?.list(&PageRequest { size, after: &after, in_time })
-    })
-    .await?;
-    let next_page_token = seal_token(frontend, &namespace, &page)?;
+    let (filter, position) = (Filter::Query(query), (maximum_page_size, &next_page_token));
+    let (page, next_page_token) =
+        list_page(frontend, &namespace, (ListKind::Schedules, filter), position, deadline).await?;
+    let schedules = page.into_iter().filter_map(|entry| entry.schedule).collect();
     Ok(service::ListSchedulesResponse { schedules, next_page_token })
 }
 
@@ -229,10 +214,6 @@ pub async fn count(
     let namespace = namespace(frontend, &call, &call.message.namespace).await?;
     let deadline = call.until(CALL_TIMEOUT);
     let query = call.message.query;
-    let count = search_shards(frontend, &namespace, deadline, move |rows, namespace, in_time| {
-        schedules::Search::new(rows, namespace, &query, now())?.count(in_time)
-    })
-    .await?;
-    // Counts can only be grouped by ExecutionStatus, which a query for schedules may not name.
+    let count = count_matches(frontend, &namespace, (ListKind::Schedules, query), deadline).await?.count;
     Ok(service::CountSchedulesResponse { count, groups: Vec::new() })
 }

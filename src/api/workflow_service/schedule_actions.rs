@@ -7,11 +7,10 @@
 
 use std::time::Duration;
 
-use everstep_raft::ReadView;
+use everstep_reads::requests::{GetCurrent, GetSchedule};
 use proto::everstep::schedule::v1::Action;
 use proto::temporal::api::enums::v1::WorkflowExecutionStatus as Status;
-use statemachine::schedule::{is_open, is_starting, Schedule};
-use statemachine::tables;
+use statemachine::schedule::{is_open, is_starting};
 use tokio::time::{sleep, Instant};
 
 use crate::errors::ApiError;
@@ -21,32 +20,31 @@ use crate::frontend::{Frontend, Namespace};
 const WAIT_MAX: Duration = Duration::from_secs(1);
 const READ_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Returns a read view of the schedule's shard once the schedule has recorded the outcome of its starts in progress,
-/// and the close of each workflow that later actions wait for. After `WAIT_MAX`, returns the latest view anyway.
-pub(super) async fn up_to_date_rows(
+/// Waits until the schedule has recorded the outcome of its starts in progress,
+/// and the close of each workflow that later actions wait for. After `WAIT_MAX`, returns anyway.
+pub(super) async fn await_actions(
     frontend: &Frontend,
     namespace: &Namespace,
     schedule_id: &str,
     deadline: Instant,
-) -> Result<ReadView, ApiError> {
+) -> Result<(), ApiError> {
     let end = deadline.min(Instant::now() + WAIT_MAX);
-    let mut rows = frontend.read(&namespace.id, schedule_id, deadline).await?;
+    let schedule = GetSchedule { namespace_id: namespace.id.clone(), schedule_id: schedule_id.into() };
+    let read = || frontend.read(&namespace.id, schedule_id, schedule.clone(), deadline);
     // The number and current status of each action whose status is about to change.
     let mut outdated = Vec::new();
-    for action in &Schedule::load(&rows, &namespace.id, schedule_id)?.row.actions {
+    for action in &read().await?.actions {
         let is_awaited = is_open(action) && !action.overlapping;
         if is_starting(action) || is_awaited && has_closed(frontend, namespace, action, deadline).await? {
             outdated.push((action.number, action.status));
         }
     }
     while !outdated.is_empty() && Instant::now() < end {
-        drop(rows);
         sleep(READ_INTERVAL).await;
-        rows = frontend.read(&namespace.id, schedule_id, deadline).await?;
-        let actions = Schedule::load(&rows, &namespace.id, schedule_id)?.row.actions;
+        let actions = read().await?.actions;
         outdated.retain(|old| actions.iter().any(|action| (action.number, action.status) == *old));
     }
-    Ok(rows)
+    Ok(())
 }
 
 /// Returns true if the workflow that a schedule action started has closed, including all later runs of its chain.
@@ -56,8 +54,8 @@ async fn has_closed(
     action: &Action,
     deadline: Instant,
 ) -> Result<bool, ApiError> {
-    let rows = frontend.read(&namespace.id, &action.workflow_id, deadline).await?;
-    let current = tables::current(&rows, &namespace.id, &action.workflow_id)?;
+    let read = GetCurrent { namespace_id: namespace.id.clone(), workflow_id: action.workflow_id.clone() };
+    let current = frontend.read(&namespace.id, &action.workflow_id, read, deadline).await?.current;
     let is_open = current.is_some_and(|current| {
         current.first_run_id == action.run_id && matches!(current.status(), Status::Running | Status::Paused)
     });

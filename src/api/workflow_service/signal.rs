@@ -1,7 +1,8 @@
 //! Signals workflows.
 
 use everstep_base::nexus::links;
-use everstep_reads as reads;
+use everstep_cluster::{Consistency, Target};
+use everstep_reads::requests::GetRun;
 use proto::temporal::api::workflowservice::v1::{SignalWorkflowExecutionRequest, SignalWorkflowExecutionResponse};
 use statemachine::op::op::Kind;
 use statemachine::op::SignalWorkflow;
@@ -33,8 +34,12 @@ pub async fn signal(
     let done = frontend.propose(&namespace.id, &workflow_id, Kind::SignalWorkflow(op), deadline).await?;
     // Finding the run takes a read, so only a caller that has sent links, such as a Nexus handler, gets one back.
     // The link names the request id, so it leads nowhere unless descriptions list those.
-    let rows = if has_links { frontend.read_after(done.shard, done.index, deadline).await.ok() } else { None };
-    let run = rows.and_then(|rows| reads::describe::resolve(&rows, &namespace.id, &workflow_id, &run_id).ok());
-    let link = run.map(|(_, run)| links::to_signal(&run.namespace, &workflow_id, &run.run_id, request_id));
+    if !has_links {
+        return Ok(SignalWorkflowExecutionResponse::default());
+    }
+    let read = GetRun { namespace_id: namespace.id.clone(), workflow_id: workflow_id.clone(), run_id };
+    let found = frontend.router.fetch(Target::Shard(done.shard), read, Consistency::After(done.index), deadline).await;
+    let run = found.ok().and_then(|found| found.run);
+    let link = run.map(|run| links::to_signal(&run.namespace, &workflow_id, &run.run_id, request_id));
     Ok(SignalWorkflowExecutionResponse { link })
 }

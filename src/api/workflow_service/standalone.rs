@@ -6,10 +6,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use everstep_base::config::Limits;
 use everstep_base::token::TokenKind;
-use everstep_cluster::Target;
-use everstep_raft::ReadView;
+use everstep_cluster::{Consistency, Target};
 use everstep_reads as reads;
-use everstep_reads::visibility::{count as count_list, list as read_list, PageRequest};
+use everstep_reads::requests::list_page::Filter;
+use everstep_reads::requests::{DescribeActivity, GetActivityOutcome, ListKind, Read};
 use proto::everstep::standalone::v1::{
     answer as answered, op, Answer, Delete, Op, Pause, RequestCancel, Reset, Start, Started, Terminate, Unpause,
     UpdateOptions,
@@ -23,11 +23,11 @@ use statemachine::op::op::Kind;
 use statemachine::op::{answer, NamespaceMetadata};
 use statemachine::standalone::options::{check_mask, has_path};
 use statemachine::standalone::start::scheduled;
-use statemachine::tables::{self, List};
+use statemachine::tables;
 use statemachine::{QueueKey, Reject, Rule, TaskType};
-use tokio::time::{timeout_at, Instant};
+use tokio::time::Instant;
 
-use super::visibility::{open_token, seal_token, search_shards};
+use super::visibility::{count_matches, executions, list_page};
 use super::{activity_control, assemble};
 use crate::call::Call;
 use crate::errors::ApiError;
@@ -170,11 +170,13 @@ pub async fn describe(
         true => None,
         false => Some(open_state(frontend, &namespace, &request.long_poll_token)?),
     };
-    let described = wait(frontend, &namespace, &call, (&request.activity_id, &request.run_id), |rows, run_id| {
-        let found = reads::activities::resolve(rows, &namespace.id, &request.activity_id, run_id)?;
-        let run_id = found.1.run_id.clone();
-        let mut response = reads::activities::describe(rows, found, request)?;
+    let read = |run_id| DescribeActivity {
+        namespace_id: namespace.id.clone(),
+        request: Some(service::DescribeActivityExecutionRequest { run_id, ..request.clone() }),
+    };
+    let described = wait(frontend, &namespace, &call, (&request.activity_id, &request.run_id), read, |mut response| {
         let state = response.info.as_ref().map(Seen::of).unwrap_or_default();
+        let run_id = state.run_id.clone();
         if seen.as_ref().is_some_and(|seen| !seen.run_id.is_empty() && seen.run_id != run_id) {
             return Err(Reject::invalid_argument("long poll token does not match execution").into());
         }
@@ -197,17 +199,13 @@ pub async fn poll(
     let namespace = namespace_of(frontend, &call, &call.message.namespace).await?;
     let request = &call.message;
     ids(&request.activity_id, &request.run_id)?;
-    let closed = wait(frontend, &namespace, &call, (&request.activity_id, &request.run_id), |rows, run_id| {
-        let (_, execution) = reads::activities::resolve(rows, &namespace.id, &request.activity_id, run_id)?;
-        let run_id = execution.run_id;
-        Ok(match execution.outcome {
-            Some(outcome) => Step::Done(service::PollActivityExecutionResponse {
-                run_id,
-                outcome: Some(outcome),
-                ..Default::default()
-            }),
-            None => Step::Wait { run_id },
-        })
+    let read = |run_id| GetActivityOutcome {
+        namespace_id: namespace.id.clone(),
+        activity_id: request.activity_id.clone(),
+        run_id,
+    };
+    let closed = wait(frontend, &namespace, &call, (&request.activity_id, &request.run_id), read, |found| {
+        Ok(if found.outcome.is_some() { Step::Done(found) } else { Step::Wait { run_id: found.run_id } })
     });
     Ok(closed.await?.unwrap_or_default())
 }
@@ -221,44 +219,33 @@ pub(super) enum Step<T> {
     },
 }
 
-/// Calls `read` on the activity's shard, and again after each change to the activity, until it returns `Step::Done`.
+/// Runs the `read` of a run id, and again after each change to the activity, until `step` returns `Step::Done`.
 /// Returns `None` if the long poll times out or this node shuts down.
-pub(super) async fn wait<T, M>(
+pub(super) async fn wait<R: Read, M>(
     frontend: &Frontend,
     namespace: &Namespace,
     call: &Call<M>,
     (activity_id, run_id): (&str, &str),
-    read: impl Fn(&ReadView, &str) -> Result<Step<T>, ApiError>,
-) -> Result<Option<T>, ApiError> {
+    read: impl Fn(String) -> R,
+    step: impl Fn(R::Output) -> Result<Step<R::Output>, ApiError>,
+) -> Result<Option<R::Output>, ApiError> {
     let timeout = frontend.config.frontend.history_poll_timeout;
     let end = Instant::now() + call.remaining().map_or(timeout, |left| left.saturating_sub(TIME_BUFFER).min(timeout));
-    let mut rows = frontend.read(&namespace.id, activity_id, call.until(CALL_TIMEOUT)).await?;
-    let run_id = match read(&rows, run_id)? {
-        Step::Done(done) => return Ok(Some(done)),
-        Step::Wait { run_id } => run_id,
-    };
+    let run_id =
+        match step(frontend.read(&namespace.id, activity_id, read(run_id.into()), call.until(CALL_TIMEOUT)).await?)? {
+            Step::Done(done) => return Ok(Some(done)),
+            Step::Wait { run_id } => run_id,
+        };
     let _waiting = frontend.quotas.enter(namespace, LongPoll::Activity)?;
-    let mut watch = frontend.watch(&namespace.id, activity_id, &run_id);
-    let shard =
-        frontend.router.directory.shard_of(Target::Workflow { namespace_id: &namespace.id, workflow_id: activity_id });
-    loop {
-        // Read only after the watch has begun, so that a change since the first read is not missed.
-        let local = frontend.router.directory.local(shard);
-        rows = local.ok_or_else(|| ApiError::Unavailable(format!("shard {shard} is not on this node")))?;
-        if let Step::Done(done) = read(&rows, &run_id)? {
+    let (target, mut watch) = (Target::Workflow { namespace_id: &namespace.id, workflow_id: activity_id }, None);
+    while frontend.await_change(target, &run_id, &mut watch, end).await {
+        let found =
+            frontend.router.fetch(target, read(run_id.clone()), Consistency::Monotonic, call.until(CALL_TIMEOUT));
+        if let Step::Done(done) = step(found.await?)? {
             return Ok(Some(done));
         }
-        drop(rows);
-        let draining = frontend.server.draining();
-        let over = tokio::select! {
-            waited = timeout_at(end, watch.changed()) => waited.is_err() || Instant::now() >= end,
-            // This node is shutting down: end the long poll, so that the client retries on another node.
-            () = draining.wait() => true,
-        };
-        if over {
-            return Ok(None);
-        }
     }
+    Ok(None)
 }
 
 pub async fn list(
@@ -268,15 +255,10 @@ pub async fn list(
     let namespace = namespace_of(frontend, &call, &call.message.namespace).await?;
     let deadline = call.until(CALL_TIMEOUT);
     let service::ListActivityExecutionsRequest { query, page_size, next_page_token, .. } = call.message;
-    let after = open_token(frontend, &namespace, &next_page_token)?;
-    let max = frontend.config.frontend.list_page_max;
-    let size = if page_size <= 0 { max } else { page_size.min(max) };
-    let page = search_shards(frontend, &namespace, deadline, move |rows, namespace, in_time| {
-        read_list(rows, (namespace, List::Activities), &query, &PageRequest { size, after: &after, in_time })
-    })
-    .await?;
-    let next_page_token = seal_token(frontend, &namespace, &page)?;
-    let executions = page.executions.into_iter().map(reads::activities::listed).collect();
+    let (filter, position) = (Filter::Query(query), (page_size, &next_page_token));
+    let (page, next_page_token) =
+        list_page(frontend, &namespace, (ListKind::Activities, filter), position, deadline).await?;
+    let executions = executions(page).map(reads::activities::listed).collect();
     Ok(service::ListActivityExecutionsResponse { executions, next_page_token })
 }
 
@@ -288,10 +270,7 @@ pub async fn count(
     let namespace = namespace_of(frontend, &call, &call.message.namespace).await?;
     let deadline = call.until(CALL_TIMEOUT);
     let query = call.message.query;
-    let counted = search_shards(frontend, &namespace, deadline, move |rows, namespace, in_time| {
-        count_list(rows, (namespace, List::Activities), &query, in_time)
-    })
-    .await?;
+    let counted = count_matches(frontend, &namespace, (ListKind::Activities, query), deadline).await?;
     let group = |group: service::count_workflow_executions_response::AggregationGroup| AggregationGroup {
         group_values: group.group_values,
         count: group.count,

@@ -43,10 +43,17 @@ pub async fn start(
         return Err(ApiError::Internal("unexpected answer to StartWorkflow"));
     };
     let eager_workflow_task = match answer.eager_task {
-        Some(task) => {
-            let rows = frontend.read_after(shard, index, deadline).await?;
-            Some(assemble::workflow_task(frontend, &rows, *task, Queries::new(), assemble::Events::AsQueued)?)
-        }
+        Some(task) => Some(
+            assemble::workflow_task(
+                frontend,
+                (shard, Some(index)),
+                *task,
+                Queries::new(),
+                assemble::Events::AsQueued,
+                deadline,
+            )
+            .await?,
+        ),
         None => None,
     };
     Ok(StartWorkflowExecutionResponse {

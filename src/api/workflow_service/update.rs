@@ -1,15 +1,13 @@
-//! Workflow updates. An op admits an update; the handler then reads this node's rows whenever the run changes, until the update
+//! Workflow updates. An op admits an update; the handler then reads it whenever the run changes, until the update
 //! has reached the requested stage.
 
 use everstep_base::config::Limits;
-use everstep_base::nexus::links;
-use everstep_cluster::Target;
-use everstep_raft::ReadView;
-use everstep_reads as reads;
+use everstep_cluster::{Consistency, Target};
+use everstep_reads::requests::{GetUpdate, GetUpdateLink, UpdateProgress};
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::enums::v1::UpdateWorkflowExecutionLifecycleStage as Stage;
 use proto::temporal::api::errordetails::v1::PermissionDeniedFailure;
-use proto::temporal::api::update::v1::{Outcome, UpdateRef, WaitPolicy};
+use proto::temporal::api::update::v1::{UpdateRef, WaitPolicy};
 use proto::temporal::api::workflowservice::v1::{
     PollWorkflowExecutionUpdateRequest, PollWorkflowExecutionUpdateResponse, UpdateWorkflowExecutionRequest,
     UpdateWorkflowExecutionResponse,
@@ -17,10 +15,8 @@ use proto::temporal::api::workflowservice::v1::{
 use statemachine::op::op::Kind;
 use statemachine::op::{answer, AdmitUpdate, UpdateAnswer};
 use statemachine::reject::code;
-use statemachine::tables::RunKey;
-use statemachine::update::outcome::{self, Progress};
-use statemachine::{state, Reject};
-use tokio::time::{timeout_at, Instant};
+use statemachine::Reject;
+use tokio::time::Instant;
 
 use crate::call::Call;
 use crate::errors::ApiError;
@@ -42,20 +38,15 @@ pub async fn update(
     let deadline = call.until(CALL_TIMEOUT);
     let op = AdmitUpdate { namespace: Some(namespace_metadata(&namespace)), request: Some(call.message) };
     let done = frontend.propose(&namespace.id, &workflow_id, Kind::AdmitUpdate(op), deadline).await?;
-    let Done { shard, index, answer: answer::Kind::Update(admitted), .. } = done else {
+    let Done { index, answer: answer::Kind::Update(admitted), .. } = done else {
         return Err(ApiError::Internal("unexpected answer to AdmitUpdate"));
     };
-    let rows = frontend.read_after(shard, index, deadline).await?;
     let wanted = UpdateWait { namespace_id: &namespace.id, workflow_id: &workflow_id, stage, end };
-    let mut response = wait_for_admitted(frontend, rows, &wanted, admitted.clone()).await?;
-    if let Some(rows) = is_linked.then(|| frontend.router.directory.local(shard)).flatten() {
-        let (key, run) = reads::describe::resolve(&rows, &namespace.id, &workflow_id, &admitted.run_id)?;
-        let update = statemachine::tables::update(&rows, key, &admitted.update_id)?.unwrap_or_default();
-        response.link = Some(match update.accepted_event_id {
-            0 if response.outcome.is_some() => links::to_rejected_update(&run),
-            _ if request_id.is_empty() => links::to_update(&run, &update),
-            _ => links::to_update_request(&run, request_id),
-        });
+    let mut response = wait_for_admitted(frontend, index, &wanted, admitted.clone()).await?;
+    if is_linked {
+        let update = Some(wanted.read(&admitted.run_id, &admitted.update_id));
+        let read = GetUpdateLink { update, request_id, has_outcome: response.outcome.is_some() };
+        response.link = Some(frontend.router.fetch(wanted.target(), read, Consistency::Monotonic, deadline).await?);
     }
     Ok(response)
 }
@@ -74,23 +65,16 @@ pub async fn poll(
     }
     validate::execution(Some(&execution))?;
     let stage = stage_of(call.message.wait_policy.as_ref());
-    let deadline = call.until(CALL_TIMEOUT);
-    let rows = frontend.read(&namespace.id, &execution.workflow_id, deadline).await?;
-    let (key, run) = reads::describe::resolve(&rows, &namespace.id, &execution.workflow_id, &execution.run_id)?;
-    let now = outcome::look_up(&rows, key, &run, &update.update_id)?;
     let wanted = UpdateWait {
         namespace_id: &namespace.id,
         workflow_id: &execution.workflow_id,
         stage,
         end: WaitEnd::of(frontend, &call),
     };
-    let progress = match is_reached(&now, stage) {
-        true => now,
-        false => wait(frontend, rows, &wanted, &run.run_id, &update.update_id).await?,
-    };
-    let (stage, outcome) = stage_and_outcome(progress);
-    let update_ref = Some(reference(&execution.workflow_id, &run.run_id, &update.update_id));
-    Ok(PollWorkflowExecutionUpdateResponse { outcome, stage: stage as i32, update_ref, ..Default::default() })
+    let read = GetUpdate { is_admitted: false, ..wanted.read(&execution.run_id, &update.update_id) };
+    let UpdateProgress { run_id, stage, outcome } = wait(frontend, &wanted, read, Consistency::Linearizable).await?;
+    let update_ref = Some(reference(&execution.workflow_id, &run_id, &update.update_id));
+    Ok(PollWorkflowExecutionUpdateResponse { outcome, stage, update_ref, ..Default::default() })
 }
 
 /// Checks the parts of an update that a Nexus handler adds. Returns whether there are any.
@@ -150,14 +134,17 @@ fn stage_of(policy: Option<&WaitPolicy>) -> Stage {
 pub(super) struct WaitEnd {
     at: Instant,
     by_client: bool,
+    /// The deadline of the first read.
+    deadline: Instant,
 }
 
 impl WaitEnd {
     pub(super) fn of<T>(frontend: &Frontend, call: &Call<T>) -> Self {
         let server_end = Instant::now() + frontend.config.frontend.history_poll_timeout;
+        let deadline = call.until(CALL_TIMEOUT);
         match call.deadline.filter(|deadline| *deadline <= server_end) {
-            Some(at) => Self { at, by_client: true },
-            None => Self { at: server_end, by_client: false },
+            Some(at) => Self { at, by_client: true, deadline },
+            None => Self { at: server_end, by_client: false, deadline },
         }
     }
 
@@ -174,80 +161,50 @@ pub(super) struct UpdateWait<'w> {
     pub end: WaitEnd,
 }
 
-/// Waits until an admitted update reaches the wanted stage. `rows` must include the log entry that admitted it.
+impl UpdateWait<'_> {
+    fn target(&self) -> Target<'_> {
+        Target::Workflow { namespace_id: self.namespace_id, workflow_id: self.workflow_id }
+    }
+
+    fn read(&self, run_id: &str, update_id: &str) -> GetUpdate {
+        let (namespace_id, workflow_id) = (self.namespace_id.into(), self.workflow_id.into());
+        GetUpdate { namespace_id, workflow_id, run_id: run_id.into(), update_id: update_id.into(), is_admitted: true }
+    }
+}
+
+/// Waits until the update that the log entry `index` has admitted reaches the wanted stage.
 pub(super) async fn wait_for_admitted(
     frontend: &Frontend,
-    rows: ReadView,
+    index: u64,
     wanted: &UpdateWait<'_>,
     admitted: UpdateAnswer,
 ) -> Result<UpdateWorkflowExecutionResponse, ApiError> {
-    let UpdateAnswer { run_id, update_id, .. } = admitted;
-    let (stage, outcome) = stage_and_outcome(wait(frontend, rows, wanted, &run_id, &update_id).await?);
-    let update_ref = Some(reference(wanted.workflow_id, &run_id, &update_id));
-    Ok(UpdateWorkflowExecutionResponse { update_ref, outcome, stage: stage as i32, ..Default::default() })
+    let read = wanted.read(&admitted.run_id, &admitted.update_id);
+    let UpdateProgress { run_id, stage, outcome } = wait(frontend, wanted, read, Consistency::After(index)).await?;
+    let update_ref = Some(reference(wanted.workflow_id, &run_id, &admitted.update_id));
+    Ok(UpdateWorkflowExecutionResponse { update_ref, outcome, stage, ..Default::default() })
 }
 
 async fn wait(
     frontend: &Frontend,
-    mut rows: ReadView,
     wanted: &UpdateWait<'_>,
-    run_id: &str,
-    update_id: &str,
-) -> Result<Progress, ApiError> {
-    let target = Target::Workflow { namespace_id: wanted.namespace_id, workflow_id: wanted.workflow_id };
-    let shard = frontend.router.directory.shard_of(target);
-    let key = RunKey::new(wanted.namespace_id, wanted.workflow_id, run_id);
-    let key = key.ok_or(ApiError::Internal("the run id of an update is not a UUID"))?;
-    let mut watch = None;
-    loop {
-        let run = run(&rows, wanted, run_id)?;
-        let progress = outcome::of_admitted(&rows, key, &run, update_id)?;
-        drop(rows);
-        if is_reached(&progress, wanted.stage) {
-            return Ok(progress);
+    first: GetUpdate,
+    consistency: Consistency,
+) -> Result<UpdateProgress, ApiError> {
+    let (target, end, update_id, mut watch) = (wanted.target(), wanted.end, first.update_id.clone(), None);
+    let mut progress = frontend.router.fetch(target, first, consistency, end.deadline).await?;
+    while !is_reached(progress.stage(), wanted.stage) {
+        if !frontend.await_change(target, &progress.run_id, &mut watch, end.at).await {
+            return if end.by_client && end.has_passed() { Err(ApiError::DeadlineExceeded) } else { Ok(progress) };
         }
-        match &mut watch {
-            // Start watching the run and then read it again, so that a change just before the watch began is not
-            // missed.
-            None => watch = Some(frontend.watch(wanted.namespace_id, wanted.workflow_id, run_id)),
-            Some(watch) => {
-                let draining = frontend.server.draining();
-                let over = tokio::select! {
-                    waited = timeout_at(wanted.end.at, watch.changed()) => waited.is_err() || wanted.end.has_passed(),
-                    // This node is shutting down: end the long poll, so that the client retries on another node.
-                    () = draining.wait() => true,
-                };
-                if over && wanted.end.by_client && wanted.end.has_passed() {
-                    return Err(ApiError::DeadlineExceeded);
-                }
-                if over {
-                    return Ok(progress);
-                }
-            }
-        }
-        let local = frontend.router.directory.local(shard);
-        rows = local.ok_or_else(|| ApiError::Unavailable(format!("shard {shard} is not on this node")))?;
+        let read = wanted.read(&progress.run_id, &update_id);
+        progress = frontend.router.fetch(target, read, Consistency::Monotonic, end.at.max(end.deadline)).await?;
     }
+    Ok(progress)
 }
 
-fn run(rows: &ReadView, wanted: &UpdateWait<'_>, run_id: &str) -> Result<Box<state::Run>, ApiError> {
-    Ok(reads::describe::resolve(rows, wanted.namespace_id, wanted.workflow_id, run_id)?.1)
-}
-
-fn is_reached(progress: &Progress, stage: Stage) -> bool {
-    match stage {
-        Stage::Unspecified | Stage::Admitted => true,
-        Stage::Accepted => *progress != Progress::Admitted,
-        Stage::Completed => matches!(progress, Progress::Done(_)),
-    }
-}
-
-fn stage_and_outcome(progress: Progress) -> (Stage, Option<Outcome>) {
-    match progress {
-        Progress::Admitted => (Stage::Admitted, None),
-        Progress::Accepted => (Stage::Accepted, None),
-        Progress::Done(outcome) => (Stage::Completed, Some(outcome)),
-    }
+fn is_reached(stage: Stage, wanted: Stage) -> bool {
+    stage >= wanted
 }
 
 fn reference(workflow_id: &str, run_id: &str, update_id: &str) -> UpdateRef {
@@ -290,10 +247,9 @@ mod tests {
 
     #[test]
     fn stages_are_reached_in_order() {
-        let done = Progress::Done(Outcome::default());
-        assert!(is_reached(&Progress::Admitted, Stage::Unspecified));
-        assert!(!is_reached(&Progress::Admitted, Stage::Accepted));
-        assert!(is_reached(&Progress::Accepted, Stage::Accepted) && is_reached(&done, Stage::Accepted));
-        assert!(!is_reached(&Progress::Accepted, Stage::Completed) && is_reached(&done, Stage::Completed));
+        assert!(is_reached(Stage::Admitted, Stage::Unspecified));
+        assert!(!is_reached(Stage::Admitted, Stage::Accepted));
+        assert!(is_reached(Stage::Accepted, Stage::Accepted) && is_reached(Stage::Completed, Stage::Accepted));
+        assert!(!is_reached(Stage::Accepted, Stage::Completed) && is_reached(Stage::Completed, Stage::Completed));
     }
 }

@@ -2,11 +2,12 @@
 
 use bytes::Bytes;
 use everstep_base::token::{bad_page_token, ListPage, TokenKind};
-use everstep_reads::visibility::{self, Page, PageRequest};
-use everstep_reads::Decided;
+use everstep_reads::requests::list_page::Filter;
+use everstep_reads::requests::{self, scope, CountMatches, Entry, ListKind, Search};
+use everstep_reads::visibility;
+use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use proto::temporal::api::workflowservice::v1 as service;
-use statemachine::tables::List;
-use statemachine::{state, Kv, Reject};
+use statemachine::Reject;
 use tokio::time::Instant;
 
 use crate::call::Call;
@@ -20,8 +21,15 @@ pub async fn list(
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
     let deadline = call.until(CALL_TIMEOUT);
     let service::ListWorkflowExecutionsRequest { query, page_size, next_page_token, .. } = call.message;
-    let (page, next_page_token) = list_page(frontend, &namespace, query, page_size, &next_page_token, deadline).await?;
-    Ok(service::ListWorkflowExecutionsResponse { executions: page.executions, next_page_token })
+    let (page, next_page_token) = list_page(
+        frontend,
+        &namespace,
+        (ListKind::Workflows, Filter::Query(query)),
+        (page_size, &next_page_token),
+        deadline,
+    )
+    .await?;
+    Ok(service::ListWorkflowExecutionsResponse { executions: executions(page).collect(), next_page_token })
 }
 
 pub async fn scan(
@@ -31,8 +39,15 @@ pub async fn scan(
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
     let deadline = call.until(CALL_TIMEOUT);
     let service::ScanWorkflowExecutionsRequest { query, page_size, next_page_token, .. } = call.message;
-    let (page, next_page_token) = list_page(frontend, &namespace, query, page_size, &next_page_token, deadline).await?;
-    Ok(service::ScanWorkflowExecutionsResponse { executions: page.executions, next_page_token })
+    let (page, next_page_token) = list_page(
+        frontend,
+        &namespace,
+        (ListKind::Workflows, Filter::Query(query)),
+        (page_size, &next_page_token),
+        deadline,
+    )
+    .await?;
+    Ok(service::ScanWorkflowExecutionsResponse { executions: executions(page).collect(), next_page_token })
 }
 
 pub async fn list_open(
@@ -41,15 +56,11 @@ pub async fn list_open(
 ) -> Result<service::ListOpenWorkflowExecutionsResponse, ApiError> {
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
     let deadline = call.until(CALL_TIMEOUT);
-    let after = open_token(frontend, &namespace, &call.message.next_page_token)?;
-    let request = call.message;
-    let page = search_shards(frontend, &namespace, deadline, move |rows, namespace, in_time| {
-        let page = PageRequest { size: request.maximum_page_size, after: &after, in_time };
-        visibility::list_open(rows, namespace, &request, &page)
-    })
-    .await?;
-    let next_page_token = seal_token(frontend, &namespace, &page)?;
-    Ok(service::ListOpenWorkflowExecutionsResponse { executions: page.executions, next_page_token })
+    let (position, filter) =
+        ((call.message.maximum_page_size, &call.message.next_page_token), Filter::Open(call.message.clone()));
+    let (page, next_page_token) =
+        list_page(frontend, &namespace, (ListKind::Workflows, filter), position, deadline).await?;
+    Ok(service::ListOpenWorkflowExecutionsResponse { executions: executions(page).collect(), next_page_token })
 }
 
 pub async fn list_closed(
@@ -58,15 +69,11 @@ pub async fn list_closed(
 ) -> Result<service::ListClosedWorkflowExecutionsResponse, ApiError> {
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
     let deadline = call.until(CALL_TIMEOUT);
-    let after = open_token(frontend, &namespace, &call.message.next_page_token)?;
-    let request = call.message;
-    let page = search_shards(frontend, &namespace, deadline, move |rows, namespace, in_time| {
-        let page = PageRequest { size: request.maximum_page_size, after: &after, in_time };
-        visibility::list_closed(rows, namespace, &request, &page)
-    })
-    .await?;
-    let next_page_token = seal_token(frontend, &namespace, &page)?;
-    Ok(service::ListClosedWorkflowExecutionsResponse { executions: page.executions, next_page_token })
+    let (position, filter) =
+        ((call.message.maximum_page_size, &call.message.next_page_token), Filter::Closed(call.message.clone()));
+    let (page, next_page_token) =
+        list_page(frontend, &namespace, (ListKind::Workflows, filter), position, deadline).await?;
+    Ok(service::ListClosedWorkflowExecutionsResponse { executions: executions(page).collect(), next_page_token })
 }
 
 pub async fn count(
@@ -75,51 +82,51 @@ pub async fn count(
 ) -> Result<service::CountWorkflowExecutionsResponse, ApiError> {
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
     let deadline = call.until(CALL_TIMEOUT);
-    let query = call.message.query;
-    search_shards(frontend, &namespace, deadline, move |rows, namespace, in_time| {
-        visibility::count(rows, (namespace, List::Workflows), &query, in_time)
-    })
-    .await
+    count_matches(frontend, &namespace, (ListKind::Workflows, call.message.query), deadline).await
 }
 
-async fn list_page(
+pub(super) async fn count_matches(
     frontend: &Frontend,
     namespace: &Namespace,
-    query: String,
-    page_size: i32,
-    token: &[u8],
+    (list, query): (ListKind, String),
     deadline: Instant,
-) -> Result<(Page, Bytes), ApiError> {
+) -> Result<service::CountWorkflowExecutionsResponse, ApiError> {
+    let search = CountMatches { scope: Some(scope(namespace, list)), query };
+    search_shards(frontend, namespace, search, deadline).await.map(visibility::to_response)
+}
+
+/// Returns a page of a list, and the token of the next one.
+pub(super) async fn list_page(
+    frontend: &Frontend,
+    namespace: &Namespace,
+    (list, filter): (ListKind, Filter),
+    (page_size, token): (i32, &Bytes),
+    deadline: Instant,
+) -> Result<(Vec<Entry>, Bytes), ApiError> {
     let after = open_token(frontend, namespace, token)?;
     let max = frontend.config.frontend.list_page_max;
     let size = if page_size <= 0 { max } else { page_size.min(max) };
-    let page = search_shards(frontend, namespace, deadline, move |rows, namespace, in_time| {
-        visibility::list(rows, (namespace, List::Workflows), &query, &PageRequest { size, after: &after, in_time })
-    })
-    .await?;
-    let next = seal_token(frontend, namespace, &page)?;
-    Ok((page, next))
+    let search = requests::ListPage { scope: Some(scope(namespace, list)), size, after, filter: Some(filter) };
+    let page = search_shards(frontend, namespace, search, deadline).await?;
+    Ok((page.entries, seal_token(frontend, namespace, page.next)?))
 }
 
-/// Checks the namespace's visibility quota, gets a linearizable read view of every data shard, and runs `search` over
-/// the views on a blocking thread.
-pub(super) async fn search_shards<T: Send + 'static>(
+pub(super) fn executions(page: Vec<Entry>) -> impl Iterator<Item = WorkflowExecutionInfo> {
+    page.into_iter().filter_map(|entry| entry.execution)
+}
+
+/// Runs a search that counts against the namespace's visibility quota.
+pub(super) async fn search_shards<S: Search>(
     frontend: &Frontend,
     namespace: &Namespace,
+    search: S,
     deadline: Instant,
-    search: impl FnOnce(&[&dyn Kv], &state::Namespace, &dyn Fn() -> bool) -> Decided<T> + Send + 'static,
-) -> Result<T, ApiError> {
+) -> Result<S::Output, ApiError> {
     frontend.quotas.admit_visibility(&namespace.id, Instant::now())?;
-    let rows = frontend.read_all(deadline).await?;
-    let namespace = namespace.clone();
-    let search = move |in_time: &dyn Fn() -> bool| {
-        let rows: Vec<&dyn Kv> = rows.iter().map(|rows| rows as &dyn Kv).collect();
-        search(&rows, &namespace, in_time)
-    };
-    Ok(frontend.searches.run(deadline, search).await??)
+    frontend.search(search, deadline).await
 }
 
-pub(super) fn open_token(frontend: &Frontend, namespace: &Namespace, token: &[u8]) -> Result<Bytes, ApiError> {
+fn open_token(frontend: &Frontend, namespace: &Namespace, token: &[u8]) -> Result<Bytes, ApiError> {
     if token.is_empty() {
         return Ok(Bytes::new());
     }
@@ -128,10 +135,9 @@ pub(super) fn open_token(frontend: &Frontend, namespace: &Namespace, token: &[u8
     Ok(opened?.after)
 }
 
-pub(super) fn seal_token(frontend: &Frontend, namespace: &Namespace, page: &Page) -> Result<Bytes, ApiError> {
-    if page.next.is_empty() {
-        return Ok(Bytes::new());
+fn seal_token(frontend: &Frontend, namespace: &Namespace, after: Bytes) -> Result<Bytes, ApiError> {
+    if after.is_empty() {
+        return Ok(after);
     }
-    let after = ListPage { after: Bytes::copy_from_slice(&page.next) };
-    Ok(frontend.tokens()?.seal(TokenKind::ListPage, &namespace.id, &after))
+    Ok(frontend.tokens()?.seal(TokenKind::ListPage, &namespace.id, &ListPage { after }))
 }

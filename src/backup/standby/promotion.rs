@@ -67,6 +67,7 @@ pub(super) async fn promote(
     let (mut claimed, mut has_lease_ended) = (None, false);
     if before.stage() == Stage::Following {
         let is_hasty = request.ignore_storage || simulation::omits(Safeguard::FullPromotion);
+        let was_promised = server.fencing().primary_has_lease;
         claimed = match force {
             true => take_by_force(server, &before, is_hasty).await?,
             false => Some(claim_seal(server, &before).await?),
@@ -75,6 +76,10 @@ pub(super) async fn promote(
             has_lease_ended = outwait_primary(server, &before, claimed).await.context(
                 "this standby is not promoted, but the primary will seal itself if it finds the claim, so try again",
             )?;
+            ensure!(
+                has_lease_ended || !was_promised || claimed == server.primary_seal(),
+                "this standby is not promoted, because the primary has just given up its lease: stop it, and try again"
+            );
         }
         cut(server, Cut { force, is_fenced: claimed.is_some(), may_lack_entries: force }).await?;
     }

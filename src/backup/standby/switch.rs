@@ -85,6 +85,8 @@ impl Failover for Switch {
             Ok(Err(error)) => format!("it is unknown whether a standby was promoted: {error:#}"),
             Err(_) => "it is unknown whether a standby was promoted, because the backup storage is silent".into(),
         };
-        Err(Status::failed_precondition(format!("{why}; with --force, both clusters may run the same workflows")))
+        Err(Status::failed_precondition(format!(
+            "{why}; after a forced unseal, both clusters could run the same workflows"
+        )))
     }
 }

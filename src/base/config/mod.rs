@@ -81,6 +81,8 @@ setting::section! {
         chaos: bool = false;
         /// With `chaos`: simulate this round trip to the nodes of other regions.
         chaos_round_trip: std::time::Duration as "setting::duration" = std::time::Duration::ZERO;
+        /// With `chaos`: serve clients as if this node had no replicas of the data shards that it does not lead. Not for a standby.
+        chaos_hide_replicas: bool = false;
         /// Peer addresses (`host:port`) of nodes in an existing cluster, which this node asks to join at its first
         /// start. Cannot be combined with `peers` ([membership](membership.md)).
         join: Vec<String> = Vec::new();

@@ -18,6 +18,7 @@ pub(super) fn check(config: &Config) -> anyhow::Result<()> {
     ensure!((1..=1024).contains(&shards), "data_shards: must be between 1 and 1024, not {shards}");
     config.location.as_deref().map_or(Ok(()), super::location::check).map_err(|why| anyhow!("location: {why}"))?;
     ensure!(config.chaos || config.chaos_round_trip.is_zero(), "chaos_round_trip: needs `chaos = true`");
+    ensure!(config.chaos || !config.chaos_hide_replicas, "chaos_hide_replicas: needs `chaos = true`");
     check_listen(config)?;
     check_peers(config)?;
     let has_memory = config.memory_bytes == 0 || config.memory_bytes >= super::MEMORY_BYTES_MIN;

@@ -39,6 +39,12 @@ pub struct Args {
     /// Number of nodes. With more than one, each node runs in its own process. Default: 1, or one for each location.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=NODES_MAX))]
     nodes: Option<u64>,
+    /// Number of data shards of a new cluster. Default: 3.
+    #[arg(long)]
+    shards: Option<u32>,
+    /// Sets `chaos_hide_replicas`.
+    #[arg(long, hide = true, conflicts_with = "standby_of")]
+    hide_replicas: bool,
     /// Locations of the nodes, such as eu.a,eu.b,eu.c for three zones of one region.
     #[arg(long, value_name = "REGION.ZONE", value_delimiter = ',')]
     locations: Vec<String>,
@@ -172,6 +178,8 @@ pub(super) async fn run(args: Args) -> anyhow::Result<()> {
     ensure!(located == 0 || located == nodes, "--locations names {located} nodes, but --nodes is {nodes}");
     ensure!(nodes <= NODES_MAX, "--locations names more than {NODES_MAX} nodes");
     config.chaos_round_trip = args.round_trip.unwrap_or_default();
+    config.chaos_hide_replicas = args.hide_replicas;
+    config.data_shards = args.shards.unwrap_or(config.data_shards);
     config.raft.round_trip = config.chaos_round_trip;
     if let Some(storage) = args.backup {
         (config.backup.storage, config.backup.log_every) = (Some(storage), Duration::from_secs(1));

@@ -40,7 +40,11 @@ impl FailoverState {
     pub(crate) fn load(directory: &Path) -> Result<Self, StoreError> {
         let (has_standby, rival) = (remembers_standby(directory)?, Note::Rival.read(directory)?.unwrap_or_default());
         let has_claimed = Note::Claimed.read(directory)?.is_some_and(|text| text == "true");
-        Ok(Self { fencing: FencingStatus { has_standby, has_claimed, rival, ..Default::default() }, ..Self::default() })
+        let primary_has_lease = Note::PrimaryHasLease.read(directory)?.is_some_and(|text| text == "true");
+        Ok(Self {
+            fencing: FencingStatus { primary_has_lease, has_standby, has_claimed, rival, ..Default::default() },
+            ..Self::default()
+        })
     }
 }
 
@@ -141,7 +145,12 @@ impl Server {
                 left.as_nanos() as u64
             }
         });
-        FencingStatus { is_serving, lease_left, ..self.failover.lock().fencing.clone() }
+        FencingStatus {
+            is_serving,
+            lease_left,
+            wants_lease: self.metadata.wants_lease,
+            ..self.failover.lock().fencing.clone()
+        }
     }
 
     /// Returns what the other nodes have last said about fencing.
@@ -149,30 +158,40 @@ impl Server {
         self.latest_statuses().iter().filter_map(|node| Some((node.node_id, node.fencing.clone()?))).collect()
     }
 
-    /// Returns whether all nodes have `backup.lease`, or `None` if that depends on a node that does not answer.
+    /// Returns whether all nodes have `backup.lease`, or `None` if that depends on a node that does not answer, or
+    /// knows of no standby yet.
     pub fn do_all_need_the_lease(&self) -> Option<bool> {
         let (directory, others) = (&self.directory, self.fencing_of_others());
-        match directory.lease_left().is_some() && others.iter().all(|(_, other)| other.lease_left.is_some()) {
-            true => (others.len() + 1 == directory.peers.nodes().len()).then_some(true),
+        let all_have_it =
+            directory.lease_left().is_some() && others.iter().all(|(_, other)| other.lease_left.is_some());
+        match self.metadata.wants_lease && others.iter().all(|(_, other)| other.wants_lease) {
+            true => (all_have_it && others.len() + 1 == directory.peers.nodes().len()).then_some(true),
             false => Some(false),
         }
     }
 
-    /// Publishes what this node has learned. A standby, a claim and a rival are remembered across restarts.
+    /// Publishes what this node has learned. A standby, a claim, a lease and a rival are remembered across restarts.
     pub async fn update_fencing(&self, change: impl FnOnce(&mut FencingStatus)) {
         let before = self.fencing();
         change(&mut self.failover.lock().fencing);
         let after = self.fencing();
-        let standby = (after.has_standby != before.has_standby).then(|| (Note::Standby, after.has_standby.to_string()));
-        let claim = (after.has_claimed != before.has_claimed).then(|| (Note::Claimed, after.has_claimed.to_string()));
-        for (note, text) in
-            standby.into_iter().chain(claim).chain((after.rival != before.rival).then_some((Note::Rival, after.rival)))
-        {
+        let notes = |known: &FencingStatus| {
+            [
+                (Note::Standby, known.has_standby.to_string()),
+                (Note::Claimed, known.has_claimed.to_string()),
+                (Note::PrimaryHasLease, known.primary_has_lease.to_string()),
+                (Note::Rival, known.rival.clone()),
+            ]
+        };
+        let before = notes(&before);
+        for (note, text) in Vec::from_iter(notes(&after).into_iter().filter(|note| !before.contains(note))) {
             if let Err(error) = self.write_note(note, text).await {
                 tracing::warn!(%error, ?note, "cannot store what the backup storage has said");
             }
         }
-        if after.has_standby && self.metadata.wants_lease {
+        // Standbys rely on the lease, so it begins only once it outlasts a restart.
+        let is_due = after.has_standby && after.wants_lease && after.lease_left.is_none();
+        if is_due && self.write_note(Note::Standby, true.to_string()).await.is_ok() {
             self.directory.require_lease();
         }
     }

@@ -6,19 +6,20 @@ use std::time::Duration;
 
 use everstep_base::audit::AuditLog;
 use everstep_base::listener::Client;
+use everstep_reads::requests::GetShard;
 use proto::everstep::admin::v1 as admin;
 use proto::everstep::time_zones::v1::Op as TimeZoneDatabase;
 use statemachine::op::op::Kind;
 use statemachine::op::{answer, Resync, SealShard};
 use statemachine::quarantine::describe;
 use statemachine::time_zones::database;
-use statemachine::{tables, Rule};
+use statemachine::Rule;
 use tokio::time::Instant;
 use tonic::{Code, Request, Response, Status};
 
 use super::{digests, time_zones};
 use crate::membership::Rows;
-use crate::{Failover, Server, Target, SYSTEM_SHARD};
+use crate::{Consistency, Failover, Server, Target, SYSTEM_SHARD};
 
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -139,9 +140,11 @@ impl AdminService {
         self.require("seals", Rule::Standby).await?;
         let (deadline, mut number) = (Instant::now() + REQUEST_TIMEOUT, 0);
         for shard in self.server.shards() {
-            let rows = self.server.router.read(Target::Shard(shard), deadline).await;
-            let row = tables::shard_row(&rows.map_err(|error| Status::unavailable(error.to_string()))?);
-            let access = row.map_err(|fault| Status::internal(fault.to_string()))?.access;
+            let access = self
+                .server
+                .router
+                .fetch(Target::Shard(shard), GetShard {}, Consistency::Linearizable, deadline)
+                .await?;
             if access.is_standby {
                 return Err(refused("this cluster is a standby: seal its primary, or promote it".into()));
             }

@@ -1,7 +1,7 @@
 //! Brings the latest time zone database to every data shard.
 //!
 //! A database comes from this binary or from an operator. Every leader compares its shard with the database in its binary
-//! and with the other shards' local replicas, and proposes the latest of them. So a database that has reached one shard
+//! and with those of the other shards, and proposes the latest of them. So a database that has reached one shard
 //! reaches all of them, whichever node dies in between.
 
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use everstep_base::periodic;
-use everstep_raft::ReadView;
+use everstep_reads::requests::GetTimeZones;
 use proto::everstep::admin::v1::{ShardTimeZones, TimeZonesResponse};
 use proto::everstep::time_zones::v1::{Edition, Op as Database};
 use statemachine::op::op::Kind;
@@ -20,9 +20,10 @@ use statemachine::{Fault, Rule};
 use tokio::time::{sleep, Instant};
 use tonic::Status;
 
-use crate::{Server, Target};
+use crate::{Consistency, Server, Target};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after a failure that an immediate retry would only repeat.
 const FAILURE_PAUSE: Duration = Duration::from_secs(300);
 
@@ -47,7 +48,9 @@ pub(crate) async fn update_led_shards(server: &Server) -> Result<(), String> {
     if !directory.format().has(Rule::TimeZonesAreData) || directory.read_only().is_some() {
         return Ok(());
     }
-    let Some((shards, database)) = missing_database(server).map_err(|fault| fault.to_string())? else { return Ok(()) };
+    let Some((shards, database)) = missing_database(server).await.map_err(|fault| fault.to_string())? else {
+        return Ok(());
+    };
     let version = database.edition.as_ref().map_or("", |edition| &edition.version);
     for shard in shards {
         let op = Op { kind: Some(Kind::TimeZones(database.clone())) };
@@ -61,25 +64,39 @@ pub(crate) async fn update_led_shards(server: &Server) -> Result<(), String> {
 }
 
 /// Returns the shards that this node leads and that lack the latest database, with that database.
-fn missing_database(server: &Server) -> Result<Option<(Vec<u32>, Database)>, Fault> {
+async fn missing_database(server: &Server) -> Result<Option<(Vec<u32>, Database)>, Fault> {
     let directory = &server.directory;
     let shards = directory.data_shards();
     if !shards.iter().any(|shard| directory.leads(*shard)) {
         return Ok(None);
     }
-    let mut replicas: Vec<(u32, Edition, ReadView)> = Vec::new();
-    for (shard, view) in shards.into_iter().filter_map(|shard| Some((shard, directory.local(shard)?))) {
-        replicas.push((shard, rows::edition(&view)?.unwrap_or_default(), view));
+    let mut editions = Vec::new();
+    for shard in shards {
+        match directory.local(shard) {
+            Some(view) => editions.push((shard, rows::edition(&view)?.unwrap_or_default())),
+            None => editions.extend(reported_edition(server, shard).map(|edition| (shard, edition))),
+        }
     }
-    let Some((_, stored, view)) = replicas.iter().max_by(|a, b| rank(&a.1).cmp(&rank(&b.1))) else { return Ok(None) };
+    let Some((source, stored)) = editions.iter().max_by(|a, b| rank(&a.1).cmp(&rank(&b.1))) else { return Ok(None) };
     let latest = with_binary(stored);
-    let is_behind = |(shard, edition, _): &&(u32, Edition, ReadView)| *edition != latest && directory.leads(*shard);
-    let behind: Vec<u32> = replicas.iter().filter(is_behind).map(|(shard, ..)| *shard).collect();
+    let is_behind = |(shard, edition): &&(u32, Edition)| *edition != latest && directory.leads(*shard);
+    let behind: Vec<u32> = editions.iter().filter(is_behind).map(|(shard, _)| *shard).collect();
     if behind.is_empty() {
         return Ok(None);
     }
-    let zones = if latest == *stored { rows::zones(view)? } else { database::zones(files_in_binary()) };
-    Ok(Some((behind, Database { edition: Some(latest), zones })))
+    if latest != *stored {
+        return Ok(Some((behind, Database { edition: Some(latest), zones: database::zones(files_in_binary()) })));
+    }
+    let (read, deadline) = (GetTimeZones { with_zones: true }, Instant::now() + READ_TIMEOUT);
+    // A shard that cannot be read now is tried again at the next check.
+    let found = server.router.fetch(Target::Shard(*source), read, Consistency::Monotonic, deadline).await;
+    Ok(found.ok().map(|database| (behind, database)))
+}
+
+/// Returns the edition in the latest status of a shard's leader.
+fn reported_edition(server: &Server, shard: u32) -> Option<Edition> {
+    let status = server.links.latest(server.directory.leader_of(shard)?)?;
+    status.replicas.iter().find(|replica| replica.shard == shard)?.time_zones.clone()
 }
 
 /// Returns the edition that follows from a stored one and the database in this binary.
@@ -95,9 +112,9 @@ fn files_in_binary() -> impl Iterator<Item = (String, Bytes)> {
 pub(crate) async fn status(server: &Arc<Server>, deadline: Instant) -> Result<TimeZonesResponse, Status> {
     let mut shards = Vec::new();
     for shard in server.directory.data_shards() {
-        let view = server.router.read(Target::Shard(shard), deadline).await;
-        let view = view.map_err(|error| Status::unavailable(error.to_string()))?;
-        let stored = rows::edition(&view).map_err(|fault| Status::internal(fault.to_string()))?;
+        let read = GetTimeZones { with_zones: false };
+        let stored =
+            server.router.fetch(Target::Shard(shard), read, Consistency::Linearizable, deadline).await?.edition;
         let edition = stored.unwrap_or_else(|| Edition { generation: 0, version: BUILT_IN_VERSION.into() });
         shards.push(ShardTimeZones { shard, edition: Some(edition) });
     }

@@ -47,7 +47,7 @@ struct Link {
 }
 
 impl Links {
-    pub(super) fn latest(&self, node: u64) -> Option<Arc<NodeStatus>> {
+    pub(crate) fn latest(&self, node: u64) -> Option<Arc<NodeStatus>> {
         self.with(node, |link| link.latest.clone())
     }
 

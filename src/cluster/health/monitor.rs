@@ -64,6 +64,11 @@ fn find_alarms(server: &Server, own: &NodeStatus, others: &[NodeStatus]) -> BTre
             found.insert(Alarm::LeaderlessShard(replica.shard));
         }
     }
+    for shard in server.directory.data_shards().into_iter().filter(|shard| server.directory.replica(*shard).is_none()) {
+        let leads =
+            |node: &NodeStatus| node.replicas.iter().any(|its| (its.shard, its.leader) == (shard, node.node_id));
+        found.extend((!others.iter().any(leads)).then_some(Alarm::LeaderlessShard(shard)));
+    }
     found
 }
 

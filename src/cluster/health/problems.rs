@@ -122,7 +122,8 @@ fn lacking_redundancy(status: &ClusterStatusResponse) -> Vec<String> {
 
 fn only_copy(status: &ClusterStatusResponse) -> Option<String> {
     let old = status.nodes.iter().find_map(|node| node.rolled_back.first())?;
-    let down = status.nodes.iter().find(|node| !node.up && node.node_id != *old)?.node_id;
+    let down = status.nodes.iter().filter(|node| !node.up && node.node_id != *old).map(|node| node.node_id.to_string());
+    let down = down.reduce(|all, next| format!("{all} or {next}"))?;
     Some(format!(
         "node {old} was started from an older image of its disk, so node {down} may have the only copy of some writes: keep \
          its data directory, and see docs/repair.md#a-node-has-diverged"

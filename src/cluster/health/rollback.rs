@@ -2,7 +2,8 @@
 //!
 //! Every few seconds a node writes a timestamp to its disk, with the latest ones that the other nodes have reported. At a
 //! start it records the downtime since its last timestamp. If another node knows a timestamp within that downtime, the disk
-//! was rolled back. Only timestamps of one node are compared, and they never decrease, so clocks do not matter.
+//! was rolled back. Only timestamps of one node are compared, and they never decrease, so a wrong clock raises no false
+//! alarm. Nodes store the rollbacks that they know, and pass them on.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -26,11 +27,9 @@ const DOWNTIMES_MAX: usize = 32;
 pub(crate) struct Uptimes {
     own: Mutex<Uptime>,
     others: Mutex<BTreeMap<u64, Uptime>>,
-    /// The rollbacks that are logged: each node, and the end of its downtime.
-    logged: Mutex<BTreeSet<(u64, i64)>>,
     /// The nodes that were rolled back since the cluster last had no problem.
     pub(super) rolled_back: Mutex<BTreeSet<u64>>,
-    other_started: Notify,
+    has_news: Notify,
 }
 
 impl Uptimes {
@@ -38,9 +37,8 @@ impl Uptimes {
         Ok(Self {
             own: Mutex::new(restarted(stored(directory)?, started)),
             others: Mutex::default(),
-            logged: Mutex::default(),
             rolled_back: Mutex::default(),
-            other_started: Notify::new(),
+            has_news: Notify::new(),
         })
     }
 
@@ -61,9 +59,15 @@ fn restarted(mut uptime: Uptime, now: i64) -> Uptime {
 }
 
 /// Returns the downtime of a node during which the witness has seen it write.
-pub(crate) fn forgotten(node: u64, uptime: &Uptime, witness: &Uptime) -> Option<Downtime> {
+fn forgotten(node: u64, uptime: &Uptime, witness: &Uptime) -> Option<Downtime> {
     let seen = *witness.seen.get(&node)?;
     uptime.downtimes.iter().copied().find(|down| down.from < seen && seen < down.until)
+}
+
+/// Returns whether another node's answer shows a rollback whose effect on this node's logs is still open.
+pub(crate) fn casts_doubt(own: &Uptime, node: u64, its: &Uptime) -> bool {
+    let is_news = |(node, start)| own.rollbacks.get(node) < Some(start);
+    own.doubts_log || forgotten(node, its, own).is_some() || its.rollbacks.iter().any(is_news)
 }
 
 impl Server {
@@ -81,20 +85,36 @@ impl Server {
         else {
             return;
         };
+        uptime.rollbacks.iter().for_each(|(node, start)| self.note_rollback(*node, *start));
+        // This node's clock may have gone back with its disk.
+        if let Some(&seen) = uptime.seen.get(&this_node).filter(|seen| **seen > own.written && own.written > 0) {
+            self.note_rollback(this_node, seen);
+        }
         let mut others = self.uptimes.others.lock();
         for (&other, known) in others.iter().chain([(&this_node, &own)]) {
             self.check_rollback(node, uptime, known);
             self.check_rollback(other, known, uptime);
         }
         if others.insert(node, uptime.clone()).is_none_or(|before| before.downtimes != uptime.downtimes) {
-            self.uptimes.other_started.notify_one();
+            self.uptimes.has_news.notify_one();
         }
     }
 
     fn check_rollback(&self, node: u64, uptime: &Uptime, witness: &Uptime) {
-        let Some(downtime) = forgotten(node, uptime, witness) else { return };
-        self.groups.keep_unconfirmed_entries();
-        if self.uptimes.logged.lock().insert((node, downtime.until)) {
+        forgotten(node, uptime, witness).into_iter().for_each(|downtime| self.note_rollback(node, downtime.until));
+    }
+
+    fn note_rollback(&self, node: u64, start: i64) {
+        let mut own = self.uptimes.own.lock();
+        if own.rollbacks.get(&node) >= Some(&start) {
+            return;
+        }
+        own.rollbacks.insert(node, start);
+        // A node that has just joined has nothing to do with it.
+        if own.written > 0 {
+            own.doubts_log = true;
+            self.groups.keep_unconfirmed_entries();
+            self.uptimes.has_news.notify_one();
             self.uptimes.rolled_back.lock().insert(node);
             tracing::error!(
                 node,
@@ -106,20 +126,20 @@ impl Server {
 
     /// Writes a new timestamp. The other nodes learn of it only once it is on disk.
     pub(crate) async fn write_uptime(&self) {
-        let (mut own, peers) = (self.uptimes.own(), &self.directory.peers);
-        own.written = crate::now().max(own.written).max(own.downtimes.first().map_or(0, |down| down.until)) + 1;
-        // The proof of a rollback must outlast a restart for as long as it protects entries.
-        let needs_proof =
-            self.shards().any(|shard| self.groups.group(shard).is_none_or(|group| group.unconfirmed().is_some()));
-        self.uptimes.others.lock().retain(|node, _| peers.node(*node).is_some());
-        for (&node, uptime) in self.uptimes.others.lock().iter() {
-            if !needs_proof || forgotten(node, uptime, &own).is_none() {
-                own.seen.insert(node, uptime.written);
-            }
-        }
-        own.seen.retain(|node, _| needs_proof || peers.node(*node).is_some());
-        match self.write_note(Note::Uptime, hex::encode(own.encode_to_vec())).await {
-            Ok(()) => *self.uptimes.own.lock() = own,
+        let is_confirmed = self.directory.cluster().is_some()
+            && self.shards().all(|shard| self.groups.group(shard).is_some_and(|group| group.unconfirmed().is_none()));
+        let is_member = |node: &u64| !is_confirmed || self.directory.peers.node(*node).is_some();
+        let mut next = {
+            let (mut others, mut own) = (self.uptimes.others.lock(), self.uptimes.own.lock());
+            others.retain(|node, _| is_member(node));
+            own.seen.retain(|node, _| is_member(node));
+            own.seen.extend(others.iter().map(|(node, uptime)| (*node, uptime.written)));
+            own.doubts_log &= !is_confirmed;
+            own.clone()
+        };
+        next.written = crate::now().max(next.written).max(next.downtimes.first().map_or(0, |down| down.until)) + 1;
+        match self.write_note(Note::Uptime, hex::encode(next.encode_to_vec())).await {
+            Ok(()) => self.uptimes.own.lock().written = next.written,
             Err(error) => tracing::debug!(%error, "cannot record that this node runs"),
         }
     }
@@ -130,7 +150,7 @@ pub(crate) async fn record_uptime(server: Arc<Server>) {
     loop {
         tokio::select! {
             () = periodic::wait(WRITE_INTERVAL) => {}
-            () = server.uptimes.other_started.notified() => {}
+            () = server.uptimes.has_news.notified() => {}
         }
         if server.directory.peers.nodes().len() > 1 && server.groups.has_data(crate::SYSTEM_SHARD) {
             server.write_uptime().await;

@@ -116,7 +116,7 @@ impl Server {
             let entry = slots.entry(range.shard).or_insert((range.first_slot, 0));
             entry.1 += range.last_slot - range.first_slot + 1;
         }
-        let (quarantined_count, quarantined) = self.directory.quarantined_here(quarantined_max);
+        let (quarantined_count, quarantined) = self.directory.known_quarantines(&nodes, quarantined_max);
         admin::ClusterStatusResponse {
             quarantined,
             quarantined_count,
@@ -157,6 +157,9 @@ impl Server {
             Ok(Ok(status)) => {
                 self.round_trips.note(node.node_id, asked.elapsed());
                 self.note_uptime(node.node_id, status.uptime.as_ref());
+                for led in status.replicas.iter().filter(|replica| replica.leader == node.node_id) {
+                    self.directory.leader_hints.note(led.shard, led.term, led.leader);
+                }
                 if let Some(left @ 1..) = status.fencing.as_ref().and_then(|fencing| fencing.lease_left) {
                     self.directory.extend_lease(asked + std::time::Duration::from_nanos(left));
                 }
@@ -183,8 +186,13 @@ fn micros(time: Duration) -> u64 {
 fn replica(group: &Group, undecided: &Undecided) -> admin::ReplicaStatus {
     // The totals are read last, so that they include every refusal that the hashes and the applied index do.
     let (hashes, status) = (group.applied_hashes(), group.status());
-    let totals = tables::quarantine_totals(&group.read_view()).unwrap_or_default();
+    let rows = group.read_view();
+    let totals = tables::quarantine_totals(&rows).unwrap_or_default();
+    let first = (status.is_leader && totals.quarantined > 0).then(|| tables::quarantines(&rows, None, QUARANTINED_MAX));
     admin::ReplicaStatus {
+        quarantined: totals.quarantined,
+        first_quarantined: first.and_then(Result::ok).unwrap_or_default(),
+        time_zones: statemachine::time_zones::rows::edition(&rows).ok().flatten(),
         refused_entries: totals.refused_entries,
         last_refused: totals.last_refused,
         hashes,

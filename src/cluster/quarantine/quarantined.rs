@@ -2,14 +2,15 @@
 
 use std::sync::Arc;
 
-use proto::everstep::admin::v1::{ListQuarantinedRequest, ListQuarantinedResponse, Quarantined};
+use everstep_reads::requests::{GetQuarantines, ListQuarantines, Quarantines};
+use proto::everstep::admin::v1::{ListQuarantinedRequest, ListQuarantinedResponse, NodeStatus, Quarantined};
 use proto::Message;
 use statemachine::quarantine::{Quarantine, Subject, SubjectKind};
 use statemachine::{tables, Fault};
 use tokio::time::Instant;
 use tonic::Status;
 
-use crate::{Directory, RouteError, Server, Target, SYSTEM_SHARD};
+use crate::{Consistency, Directory, RouteError, Server, Target, SYSTEM_SHARD};
 
 const PAGE_SIZE: usize = 500;
 const KINDS: [SubjectKind; 5] =
@@ -40,13 +41,14 @@ impl Server {
         self.directory.cluster().ok_or_else(|| unavailable(self.router.not_ready()))?;
         let mut page = ListQuarantinedResponse::default();
         for shard in self.directory.data_shards().into_iter().filter(|shard| *shard >= last.shard) {
-            let rows = self.router.read(Target::Shard(shard), deadline).await.map_err(|error| {
+            let after = last.subject.clone().filter(|_| shard == last.shard);
+            let read = ListQuarantines { after, max: (PAGE_SIZE - page.quarantined.len()) as u32 };
+            let found = self.router.fetch(Target::Shard(shard), read, Consistency::Linearizable, deadline).await;
+            let Quarantines { rows: found } = found.map_err(|error| {
                 Status::unavailable(format!(
                     "{error}; `everstep cluster status` says why, and names what is quarantined"
                 ))
             })?;
-            let after = last.subject.as_ref().filter(|_| shard == last.shard);
-            let found = tables::quarantines(&rows, after, PAGE_SIZE - page.quarantined.len()).map_err(internal)?;
             let subject = found.last().and_then(|row| row.subject.clone());
             page.quarantined.extend(found.into_iter().map(|row| self.directory.quarantined(shard, row)));
             if page.quarantined.len() >= PAGE_SIZE {
@@ -68,24 +70,28 @@ impl Server {
         let found = tables::namespace_by_name(&system, namespace).map_err(internal)?;
         let namespace_id = found.ok_or_else(|| Status::not_found(format!("there is no namespace {namespace:?}")))?.id;
         let target = Target::Workflow { namespace_id: &namespace_id, workflow_id: id };
-        let (shard, rows) =
-            (self.directory.shard_of(target), self.router.read(target, deadline).await.map_err(unavailable)?);
-        let mut quarantined = Vec::new();
-        for kind in KINDS {
-            let subject = Subject { kind: kind as i32, namespace_id: namespace_id.clone(), id: id.into() };
-            let row = tables::quarantine(&rows, &subject).map_err(internal)?;
-            quarantined.extend(row.map(|row| self.directory.quarantined(shard, row)));
-        }
-        Ok(quarantined)
+        let subjects =
+            KINDS.map(|kind| Subject { kind: kind as i32, namespace_id: namespace_id.clone(), id: id.into() }).into();
+        let found = self.router.fetch(target, GetQuarantines { subjects }, Consistency::Linearizable, deadline).await?;
+        Ok(found.rows.into_iter().map(|row| self.directory.quarantined(self.directory.shard_of(target), row)).collect())
     }
 }
 
 impl Directory {
-    /// Returns the number of quarantines in this node's replicas, which may be stale, and up to `max` of them.
-    pub(crate) fn quarantined_here(&self, max: usize) -> (u64, Vec<Quarantined>) {
+    /// Returns the number of quarantines and up to `max` of them, from this node's replicas or else from the statuses.
+    /// Both may be stale.
+    pub(crate) fn known_quarantines(&self, nodes: &[NodeStatus], max: usize) -> (u64, Vec<Quarantined>) {
         let (mut count, mut first) = (0, Vec::new());
         for shard in self.data_shards() {
-            let Some(rows) = self.local(shard) else { continue };
+            let Some(rows) = self.local(shard) else {
+                let replicas = nodes.iter().flat_map(|node| &node.replicas).filter(|replica| replica.shard == shard);
+                let latest =
+                    replicas.max_by_key(|replica| (replica.term, replica.first_quarantined.len(), replica.applied));
+                count += latest.map_or(0, |replica| replica.quarantined);
+                let named = latest.into_iter().flat_map(|replica| &replica.first_quarantined).take(max - first.len());
+                first.extend(named.map(|row| self.quarantined(shard, row.clone())));
+                continue;
+            };
             let mut read = || {
                 let quarantined = tables::quarantine_totals(&rows)?.quarantined;
                 count += quarantined;

@@ -4,7 +4,7 @@
 //! the router itself depends on.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -14,8 +14,9 @@ use statemachine::tables::Access;
 use statemachine::{slot_of, state, tables, Format, Kv, Rule};
 use tokio::sync::watch;
 
+use super::leader_hints::LeaderHints;
 use crate::membership::Rows;
-use crate::{Peer, Peers, ReadOnly, RowVersions, SlotMap, Target, Traffic, SYSTEM_SHARD};
+use crate::{Peer, Peers, ReadOnly, RowVersions, SlotMap, Target, Traffic, Watchers, SYSTEM_SHARD};
 
 /// Maximum wait for one shard's time to catch up with another's. Nodes keep their clocks closer together than this
 /// (docs/internals/adr/0007-clocks.md).
@@ -27,6 +28,9 @@ pub struct Directory {
     pub row_versions: RowVersions,
     /// The Raft groups started on this node. `raft::Groups` owns them; weak references keep no stopped group alive.
     groups: RwLock<BTreeMap<u32, Weak<Group>>>,
+    pub(crate) leader_hints: LeaderHints,
+    pub watchers: Arc<Watchers>,
+    hides_replicas: AtomicBool,
     map: RwLock<Arc<ClusterMap>>,
     /// Makes the local system shard replica apply entries promptly, because its rows are constantly read without a read
     /// barrier.
@@ -63,6 +67,9 @@ impl Directory {
             peers,
             row_versions: RowVersions::new(),
             groups: RwLock::default(),
+            leader_hints: LeaderHints::default(),
+            watchers: Arc::default(),
+            hides_replicas: AtomicBool::new(false),
             map: RwLock::default(),
             system_reader: OnceLock::new(),
             unchecked_from: RwLock::default(),
@@ -82,6 +89,20 @@ impl Directory {
 
     fn group(&self, shard: u32) -> Option<Arc<Group>> {
         self.groups.read().get(&shard)?.upgrade()
+    }
+
+    /// Makes this node serve clients as if it had no replicas of the data shards that it does not lead. For tests.
+    pub fn hide_replicas(&self) {
+        self.hides_replicas.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn hides(&self, shard: u32) -> bool {
+        shard != SYSTEM_SHARD && self.hides_replicas.load(Ordering::Relaxed)
+    }
+
+    /// Returns the replica that this node's clients may use.
+    pub(crate) fn replica(&self, shard: u32) -> Option<Arc<Group>> {
+        self.group(shard).filter(|group| !self.hides(shard) || group.is_leader())
     }
 
     pub fn this_node(&self) -> u64 {
@@ -191,15 +212,14 @@ impl Directory {
         self.peers.connection(node, traffic)
     }
 
-    /// Returns the leadership of each shard that has a replica on this node.
-    pub fn leaderships(&self) -> BTreeMap<u32, watch::Receiver<Leadership>> {
-        let groups = self.groups.read();
-        groups.values().filter_map(Weak::upgrade).map(|group| (group.shard(), group.leadership())).collect()
+    pub fn leadership(&self, shard: u32) -> watch::Receiver<Leadership> {
+        let group = self.group(shard).filter(|_| !self.hides(shard));
+        group.map_or_else(|| self.leader_hints.watch(shard), |group| group.leadership())
     }
 
     /// Returns the leader of the shard, as far as this node knows.
     pub fn leader_of(&self, shard: u32) -> Option<u64> {
-        self.group(shard)?.leader()
+        self.leadership(shard).borrow().leader
     }
 
     /// Returns whether this node is a follower that has not heard from a leader for longer than `silence`.
@@ -225,12 +245,7 @@ impl Directory {
 
     /// Returns the rows of the local replica without a read barrier: they may be stale.
     pub fn local(&self, shard: u32) -> Option<ReadView> {
-        self.group(shard).map(|group| group.read_view())
-    }
-
-    /// Makes the local replica apply committed entries promptly, instead of in batches, until the `Reader` is dropped.
-    pub fn add_reader(&self, target: Target<'_>) -> Option<Reader> {
-        self.group(self.shard_of(target)).map(|group| group.add_reader(target.slot()))
+        self.replica(shard).map(|group| group.read_view())
     }
 
     pub fn outbound(&self, shard: u32) -> OutboundRequests {

@@ -3,7 +3,8 @@
 //! ```text
 //!   api, effects ─► Router ──propose──► leader here:  TimeAndSeed + Limits + Op ─► raft::Group
 //!                     │                 elsewhere:    peer stream `Proposals` ─► that node's ClusterService
-//!                     ├────read────► barrier (ReadIndex, coalesced) ─► wait applied here ─► local ReadView
+//!                     ├────fetch───► replica here: barrier (ReadIndex, coalesced) ─► wait applied ─► ReadView
+//!                     │                 none:         peer RPC `Read` ─► the same at the shard's leader
 //!                     ▼
 //!                 Directory: nodes, the slot map, leaders, rows of the local replicas
 //! ```
@@ -16,6 +17,7 @@ pub(crate) mod callers;
 pub(crate) mod directory;
 pub(crate) mod error;
 pub(crate) mod leader;
+pub(crate) mod leader_hints;
 pub(crate) mod namespaces;
 mod node_addresses;
 pub(crate) mod peers;
@@ -25,13 +27,16 @@ pub(crate) mod proposal_server;
 mod proposal_stream_test;
 mod read_barrier;
 pub(crate) mod read_only;
+pub(crate) mod reads;
 pub(crate) mod relay;
 pub(crate) mod reservations;
 mod retries;
 pub(crate) mod router;
 pub(crate) mod row_versions;
+mod searches;
 pub mod sessions;
 pub(crate) mod slots;
 pub(crate) mod target;
 mod test_delays;
 mod test_partition;
+pub(crate) mod watch;

@@ -28,7 +28,7 @@ pub(super) const SETTINGS: Settings =
 /// How long a node that failed to respond is left out of `Directory::alive_nodes`.
 const SUSPECT_FOR: Duration = Duration::from_secs(2);
 
-/// The kind of traffic that a peer connection carries. Long polls have a separate connection, so that they never delay
+/// The kind of traffic that a peer connection carries. Long polls and reads have a separate connection, so that they never delay
 /// a proposal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Traffic {
@@ -207,7 +207,11 @@ impl Peers {
     }
 
     pub(crate) fn client(&self, node: u64) -> Result<ClusterClient<Peer>, Status> {
-        let client = ClusterClient::new(self.connection(node, Traffic::Calls)?);
+        self.client_for(node, Traffic::Calls)
+    }
+
+    pub(super) fn client_for(&self, node: u64, traffic: Traffic) -> Result<ClusterClient<Peer>, Status> {
+        let client = ClusterClient::new(self.connection(node, traffic)?);
         Ok(client.max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX))
     }
 

@@ -7,21 +7,19 @@
 //!
 //! The slot map is only a hint. If a shard answers that it does not own the slot, the router reads the map again and
 //! tries the new owner, still with the same op id.
-//!
-//! Reads are served by the local replica after a read barrier. Only the read index comes from the leader.
 
 use std::borrow::Borrow;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use everstep_base::boxed;
 use everstep_base::telemetry::traces;
-use everstep_raft::{Group, Groups, ProposeError, ReadError, ReadView, Work};
+use everstep_raft::{Group, Groups, Leadership, ProposeError, ReadError, ReadView, Work};
 use futures::future::BoxFuture;
 use opentelemetry::KeyValue;
 use proto::everstep::peer::v1 as peer;
 use proto::temporal::api::query::v1::WorkflowQuery;
-use statemachine::{budget, op, tables, Rule};
+use statemachine::{budget, op, Rule};
 use tokio::time::{sleep, timeout_at, Instant};
 use tonic::Status;
 
@@ -30,6 +28,7 @@ use super::proposal_client::{Failure, ProposalClient};
 use super::read_barrier::Barriers;
 use super::reservations::PollForwarder;
 use super::retries::{another_leader, Retries};
+use super::searches::Searches;
 use crate::tasks::Tasks;
 use crate::{
     Buffered, Committed, Directory, LeaderHooks, QueryResults, ReadOnly, Reservations, RouteError, Target, SYSTEM_SHARD,
@@ -62,8 +61,11 @@ pub struct Router {
     pub(crate) proposer: Proposer,
     polls: Arc<PollForwarder>,
     proposal_client: ProposalClient,
-    barriers: Barriers,
-    diagnosis: Box<dyn Diagnosis>,
+    pub(super) this: Weak<Self>,
+    pub(super) barriers: Barriers,
+    pub(super) searches: Searches,
+    pub(super) background_searches: Searches,
+    pub(super) diagnosis: Box<dyn Diagnosis>,
     limits: statemachine::limits::Limits,
 }
 
@@ -80,7 +82,10 @@ pub(crate) enum Attempt<T> {
 
 impl Router {
     pub(crate) fn new(options: RouterOptions, diagnosis: Box<dyn Diagnosis>) -> Arc<Self> {
-        Arc::new(Self {
+        Arc::new_cyclic(|this| Self {
+            this: this.clone(),
+            searches: Searches::default(),
+            background_searches: Searches::in_background(),
             polls: PollForwarder::new(options.reservations.clone(), options.groups.config().round_trip),
             proposer: Proposer::new(&options.limits, options.hooks, options.reservations),
             proposal_client: ProposalClient::default(),
@@ -147,7 +152,7 @@ impl Router {
         })
     }
 
-    /// Commits an op and waits until this node has applied it. A Reject is an error.
+    /// Commits an op and waits until this node's replica, if there is one, has applied it. A Reject is an error.
     #[boxed]
     pub async fn commit(&self, shard: u32, kind: op::op::Kind, deadline: Instant) -> Result<op::answer::Kind, Status> {
         let unavailable = |error: RouteError| Status::unavailable(error.to_string());
@@ -157,12 +162,14 @@ impl Router {
             Some(op::answer::Kind::Reject(reject)) => return Err(Status::new(reject.code.into(), reject.message)),
             answer => answer.ok_or_else(|| Status::internal("a committed op has no answer"))?,
         };
-        self.wait_applied(shard, committed.index, deadline).await.map_err(unavailable)?;
+        if self.directory.replica(shard).is_some() {
+            self.wait_applied(shard, committed.index, deadline).await.map_err(unavailable)?;
+        }
         Ok(answer)
     }
 
     /// Returns a slot's owner according to the latest slot map, after a shard has refused the slot.
-    async fn find_owner(&self, slot: u16, deadline: Instant) -> Result<u32, RouteError> {
+    pub(super) async fn find_owner(&self, slot: u16, deadline: Instant) -> Result<u32, RouteError> {
         sleep(MOVED_DELAY).await;
         if Instant::now() + MOVED_DELAY >= deadline {
             return Err(RouteError::unavailable(format!("slot {slot} is moving to another shard")));
@@ -199,8 +206,7 @@ impl Router {
             .retry_at_leader(
                 call.shard,
                 deadline,
-                |group, leader| {
-                    let known = *group.leadership().borrow();
+                |known, leader| {
                     async move {
                         // Each attempt names a term, so that an attempt delayed by the network is refused in any later
                         // term.
@@ -208,11 +214,11 @@ impl Router {
                             return Attempt::NotLeader(None);
                         }
                         if leader == self.directory.this_node() {
-                            self.propose_here(group, call, known.term).await
+                            self.propose_here(call, known.term).await
                         } else {
                             // Boxed, so that the large forwarding future does not inflate the future of local
                             // proposals.
-                            Box::pin(self.forward(group, leader, call, known.term)).await
+                            Box::pin(self.forward(leader, call, known.term)).await
                         }
                     }
                 },
@@ -245,7 +251,8 @@ impl Router {
         }
     }
 
-    async fn propose_here(&self, group: Arc<Group>, call: &EncodedOp, term: u64) -> Attempt<Committed> {
+    async fn propose_here(&self, call: &EncodedOp, term: u64) -> Attempt<Committed> {
+        let Some(group) = self.groups.group(call.shard) else { return Attempt::NotLeader(None) };
         match self.proposer.propose(&group, call, Some(term)).await {
             Ok(committed) => Attempt::Done(committed),
             Err(ProposeError::NotLeader { leader }) => Attempt::NotLeader(leader),
@@ -254,7 +261,11 @@ impl Router {
         }
     }
 
-    async fn forward(&self, group: Arc<Group>, leader: u64, call: &EncodedOp, term: u64) -> Attempt<Committed> {
+    async fn forward(&self, leader: u64, call: &EncodedOp, term: u64) -> Attempt<Committed> {
+        // A reserved poll gets its task from this node's replica.
+        let Some(group) = self.directory.replica(call.shard) else {
+            return self.send(leader, call.shard, || call.to_peer(term, Vec::new())).await;
+        };
         let (reserved, polls) = self.polls.reserve(&group, call).await;
         let _forwarding = group.forward(call.op_id.clone());
         let mut attempt = reserved.wait_for(self.send(leader, call.shard, || call.to_peer(term, polls.clone()))).await;
@@ -297,36 +308,18 @@ impl Router {
         }
     }
 
-    /// Returns a linearizable read view of the target's shard: it includes every write acknowledged before the read
-    /// began.
-    #[boxed]
-    pub async fn read(self: &Arc<Self>, target: Target<'_>, deadline: Instant) -> Result<ReadView, RouteError> {
-        self.check_ready(target)?;
-        let mut shard = self.directory.shard_of(target);
-        loop {
-            let attributes = || vec![KeyValue::new("everstep.shard", i64::from(shard))];
-            traces::step("read barrier", attributes, self.barriers.pass(self, shard, deadline)).await?;
-            let rows = self.directory.local(shard);
-            let rows = rows.ok_or_else(|| RouteError::unavailable(format!("shard {shard} is not on this node")))?;
-            let has_moved = |slot: &u16| tables::shard_row(&rows).is_ok_and(|row| !row.access.owns(u32::from(*slot)));
-            let Some(slot) = target.slot().filter(has_moved) else { return Ok(rows) };
-            drop(rows);
-            shard = Box::pin(self.find_owner(slot, deadline)).await?;
-        }
-    }
-
     /// Returns a read view with the writes to a target that this node has acknowledged. It may lack those of other nodes.
-    /// Returns `None` if this replica is known to be behind.
+    /// Returns `None` if this replica is missing, or known to be behind.
     #[boxed]
     pub async fn read_own_writes(&self, target: Target<'_>) -> Option<ReadView> {
-        let (group, slot) = (self.groups.group(self.directory.shard_of(target))?, target.slot()?);
+        let (group, slot) = (self.directory.replica(self.directory.shard_of(target))?, target.slot()?);
         (!group.is_undecided(slot) && group.catch_up(Some(slot)).await).then(|| group.read_view())
     }
 
     /// Passes one read barrier: gets the read index from the leader and waits until it is applied here.
     pub(crate) async fn read_barrier(&self, shard: u32, deadline: Instant) -> Result<(), RouteError> {
-        let tried = |group: Arc<Group>, leader: u64| async move {
-            if leader == self.directory.this_node() {
+        let tried = |_, leader: u64| async move {
+            if let Some(group) = self.groups.group(shard).filter(|_| leader == self.directory.this_node()) {
                 self.read_index_here(&group).await
             } else {
                 self.read_index_of(leader, shard).await
@@ -388,7 +381,7 @@ impl Router {
         let run =
             peer::RunRef { namespace_id: namespace_id.into(), workflow_id: workflow_id.into(), run_id: run_id.into() };
         let shard = self.directory.shard_of(Target::Workflow { namespace_id, workflow_id });
-        let tried = |_: Arc<Group>, leader: u64| {
+        let tried = |_, leader: u64| {
             let (run, query) = (run.clone(), query.clone());
             async move { self.buffer_query_at(leader, shard, run, query).await }
         };
@@ -431,14 +424,14 @@ impl Router {
         })
     }
 
-    fn check_ready(&self, target: Target<'_>) -> Result<(), RouteError> {
+    pub(super) fn check_ready(&self, target: Target<'_>) -> Result<(), RouteError> {
         let ready = !matches!(target, Target::Workflow { .. }) || self.directory.has_slot_map();
         ready.then_some(()).ok_or_else(|| self.not_ready())
     }
 
     /// Calls `attempt` with the current leader until the outcome is certain. Returns `None` at the deadline. Sets
     /// `unknown` if any attempt ends with an unknown outcome.
-    async fn retry_at_leader<T, F, Fut>(
+    pub(super) async fn retry_at_leader<T, F, Fut>(
         &self,
         shard: u32,
         deadline: Instant,
@@ -446,19 +439,19 @@ impl Router {
         unknown: &mut Option<String>,
     ) -> Option<Result<T, RouteError>>
     where
-        F: FnMut(Arc<Group>, u64) -> Fut,
+        F: FnMut(Leadership, u64) -> Fut,
         Fut: std::future::Future<Output = Attempt<T>>,
     {
-        let Some(group) = self.groups.group(shard) else {
+        if self.groups.group(shard).is_none() && !self.directory.data_shards().contains(&shard) {
             return Some(Err(RouteError::unavailable(format!("shard {shard} is not on this node"))));
-        };
-        let mut leadership = group.leadership();
+        }
+        let mut leadership = self.directory.leadership(shard);
         let mut retries = Retries::new(deadline);
         loop {
             let leader = retries.leader(&mut leadership).await?;
-            let elsewhere = leader != self.directory.this_node();
+            let (elsewhere, known) = (leader != self.directory.this_node(), *leadership.borrow());
             let tried = tokio::select! {
-                tried = timeout_at(deadline, attempt(group.clone(), leader)) => tried.ok(),
+                tried = timeout_at(deadline, attempt(known, leader)) => tried.ok(),
                 () = another_leader(leader, &mut leadership), if elsewhere => None,
             };
             let tried = tried.unwrap_or_else(|| Attempt::Unknown(format!("node {leader} did not answer")));

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use everstep_base::config::Deployments;
-use everstep_cluster::{now, Router, Target, SYSTEM_SHARD};
+use everstep_cluster::{now, Consistency, FetchError, Router, SYSTEM_SHARD};
+use everstep_reads::requests::CountShardsWithPinned;
 use proto::everstep::deployment::v1::op::Kind;
 use proto::everstep::deployment::v1::{Deployment, Purge, SetDrainage, Version as VersionRow};
 use proto::temporal::api::enums::v1::WorkerDeploymentVersionStatus as Status;
@@ -71,15 +72,13 @@ fn time_until_check(row: &VersionRow, settings: &Deployments) -> Option<Duration
 async fn check(router: &Arc<Router>, deployment: &Deployment, row: &VersionRow) -> Result<(), Interrupted> {
     let Deployment { namespace_id, name, .. } = deployment;
     let version = version::new(name, &row.build_id);
-    if row.status() != Status::Draining {
-        // Local replicas suffice to confirm an unused version, which saves a round trip to every shard's leader.
-        let local = router.directory.data_shards().into_iter().filter_map(|shard| router.directory.local(shard));
-        let pinned = local.map(|rows| tables::has_pinned(&rows, namespace_id, &version));
-        if !pinned.collect::<Result<Vec<_>, _>>()?.contains(&true) {
-            return Ok(());
-        }
+    let has_pinned =
+        |consistency| has_pinned_workflows(router, namespace_id, &version, consistency, Instant::now() + CALL_TIMEOUT);
+    // Local replicas suffice to confirm an unused version, which saves a round trip to every shard's leader.
+    if row.status() != Status::Draining && !has_pinned(Consistency::Monotonic).await? {
+        return Ok(());
     }
-    let is_drained = !has_pinned_workflows(router, namespace_id, &version, Instant::now() + CALL_TIMEOUT).await?;
+    let is_drained = !has_pinned(Consistency::Linearizable).await?;
     let set = SetDrainage { build_id: row.build_id.clone(), routing_changed: row.routing_changed, is_drained };
     Ok(propose(router, SYSTEM_SHARD, (namespace_id, name), Kind::SetDrainage(set)).await?)
 }
@@ -89,12 +88,9 @@ pub async fn has_pinned_workflows(
     router: &Arc<Router>,
     namespace_id: &str,
     version: &Version,
+    consistency: Consistency,
     deadline: Instant,
-) -> Result<bool, Interrupted> {
-    for shard in router.directory.data_shards() {
-        if tables::has_pinned(&router.read(Target::Shard(shard), deadline).await?, namespace_id, version)? {
-            return Ok(true);
-        }
-    }
-    Ok(false)
+) -> Result<bool, FetchError> {
+    let read = CountShardsWithPinned { namespace_id: namespace_id.into(), version: Some(version.clone()) };
+    Ok(router.search(read, consistency, deadline).await?.value > 0)
 }

@@ -18,7 +18,7 @@ use std::time::Duration;
 pub(super) use copies::copy_routing;
 pub(super) use drainage::check_drainage;
 pub use drainage::has_pinned_workflows;
-use everstep_cluster::{RouteError, Router, Target};
+use everstep_cluster::{FetchError, RouteError, Router, Target};
 use proto::everstep::deployment::v1 as deployment;
 pub(super) use reroute::reroute_tasks;
 use statemachine::op::{op, Op};
@@ -34,11 +34,13 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Why a pass over a shard's rows did not finish.
 #[derive(Debug, thiserror::Error)]
-pub enum Interrupted {
+pub(crate) enum Interrupted {
     #[error(transparent)]
     Route(#[from] RouteError),
     #[error(transparent)]
     Fault(#[from] Fault),
+    #[error(transparent)]
+    Fetch(#[from] FetchError),
 }
 
 /// Runs a pass now, after each change, and when the time that the previous pass returned is over.
@@ -52,7 +54,7 @@ where
                 timeout(wait, changed.notified()).await.ok();
                 sleep(SETTLE_TIME).await;
             }
-            Err(Interrupted::Route(error)) => {
+            Err(error @ (Interrupted::Route(_) | Interrupted::Fetch(_))) => {
                 tracing::debug!(shard, %error, "work for worker deployments was interrupted; retrying");
                 sleep(RETRY_DELAY).await;
             }

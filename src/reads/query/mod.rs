@@ -88,7 +88,7 @@ impl Query {
 
     /// Like [`Query::for_list`], with the given time as the value of `NOW()`.
     pub fn for_list_at(text: &str, custom: &BTreeMap<String, i32>, list: List, now: i64) -> Result<Self, Invalid> {
-        let query = Self::checked(text, custom, list, now)?;
+        let query = Self::for_count_at(text, custom, list, now)?;
         if query.grouped {
             return Err(Invalid::unsupported("'GROUP BY' clause"));
         }
@@ -97,7 +97,7 @@ impl Query {
 
     /// Checks the query of a count, which may group by ExecutionStatus.
     pub fn for_count(text: &str, custom: &BTreeMap<String, i32>, list: List) -> Result<Self, Invalid> {
-        Self::checked(text, custom, list, clock::now())
+        Self::for_count_at(text, custom, list, clock::now())
     }
 
     /// Builds a query from conditions that must all hold. Like any other query, it hides runs that have a namespace
@@ -107,7 +107,12 @@ impl Query {
         Self { filter: Filter::And(conditions), grouped: false, now: None }
     }
 
-    fn checked(text: &str, custom: &BTreeMap<String, i32>, list: List, now: i64) -> Result<Self, Invalid> {
+    pub(crate) fn for_count_at(
+        text: &str,
+        custom: &BTreeMap<String, i32>,
+        list: List,
+        now: i64,
+    ) -> Result<Self, Invalid> {
         let statement = parser::parse(text)?;
         if statement.has_order {
             return Err(Invalid::unsupported("'ORDER BY' clause"));

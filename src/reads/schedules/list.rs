@@ -19,8 +19,10 @@ use statemachine::time::timestamp;
 use statemachine::{state, Fault, Kv, Reject};
 
 use super::{recent_actions, running, LISTED_MAX};
+use crate::count::count_of;
 use crate::page::{out_of_time, Page, PageRequest, PAGE_BYTES_MAX};
 use crate::query::{Field, Filter, Query, Record};
+use crate::requests::{Entry, Listed};
 use crate::search_attributes::predefined_kind;
 use crate::visibility::{self, PAGE_ENTRIES_MAX};
 
@@ -54,8 +56,7 @@ struct Found<'a> {
 }
 
 impl<'a> Search<'a> {
-    /// Checks a query. As on Temporal, the only system attribute that it may name is `TemporalSchedulePaused`. `shards`
-    /// are read views of all data shards.
+    /// Checks a query. As on Temporal, the only system attribute that it may name is `TemporalSchedulePaused`.
     pub fn new(shards: &'a [&'a dyn Kv], namespace: &'a state::Namespace, text: &'a str, now: i64) -> Decided<Self> {
         let mut attributes = BTreeMap::from(OWN.map(|(name, kind)| (name.to_owned(), kind as i32)));
         attributes.extend(namespace.search_attributes.clone());
@@ -74,32 +75,30 @@ impl<'a> Search<'a> {
         Ok(Self { shards, namespace, text: if is_live { "" } else { text }, live: is_live.then_some(query), now })
     }
 
-    /// Returns a page's entries. Of the page itself, only the token is meaningful.
-    pub fn list(&self, request: &PageRequest<'_>) -> Decided<(Page, Vec<ScheduleListEntry>)> {
+    pub fn list(&self, request: &PageRequest<'_>) -> Decided<Listed> {
         let size = usize::try_from(request.size).unwrap_or_default().clamp(1, PAGE_ENTRIES_MAX);
         let (mut entries, mut bytes, mut after) = (Vec::new(), 0, request.after.to_vec());
         loop {
             let records = if self.live.is_some() { PAGE_ENTRIES_MAX } else { size };
-            let mut page = self.records(records, &after, request.in_time)?;
-            let records = std::mem::take(&mut page.keys).into_iter().zip(std::mem::take(&mut page.executions));
-            for (position, (key, record)) in records.enumerate() {
+            let page = self.records(records, &after, request.in_time)?;
+            let last = page.keys.last().copied();
+            for ((key, record), next) in page.keys.into_iter().zip(page.executions).zip(page.tokens) {
                 if let Some(found) = self.find(key, &record)? {
                     let entry = entry(found, record, self.now)?;
                     bytes += entry.encoded_len();
-                    entries.push(entry);
+                    entries.push(Entry { next: next.clone().into(), schedule: Some(entry), ..Default::default() });
                 }
                 let is_late = self.live.is_some() && !(request.in_time)();
                 if is_late && entries.is_empty() {
                     return Err(out_of_time().into());
                 }
                 if is_late || entries.len() == size || bytes >= PAGE_BYTES_MAX {
-                    page.end_at(List::Schedules.id(&self.namespace.id), position);
-                    return Ok((page, entries));
+                    return Ok(Listed { entries, next: if Some(key) == last { page.next } else { next }.into() });
                 }
             }
             // Only the last page may be empty.
             if page.next.is_empty() || !entries.is_empty() {
-                return Ok((page, entries));
+                return Ok(Listed { entries, next: page.next.into() });
             }
             after = page.next;
         }
@@ -107,7 +106,9 @@ impl<'a> Search<'a> {
 
     pub fn count(&self, in_time: &dyn Fn() -> bool) -> Decided<i64> {
         if self.live.is_none() {
-            return Ok(visibility::count(self.shards, (self.namespace, List::Schedules), self.text, in_time)?.count);
+            let query = Query::for_count_at(self.text, &self.namespace.search_attributes, List::Schedules, self.now)
+                .map_err(Reject::from)?;
+            return Ok(count_of(self.shards, (self.namespace, List::Schedules), &query, in_time)?.count);
         }
         let (mut count, mut after) = (0, Vec::new());
         loop {
@@ -127,7 +128,7 @@ impl<'a> Search<'a> {
 
     fn records(&self, size: usize, after: &[u8], in_time: &dyn Fn() -> bool) -> Decided<Page> {
         let request = PageRequest { size: size as i32, after, in_time };
-        visibility::list(self.shards, (self.namespace, List::Schedules), self.text, &request)
+        visibility::list_at(self.shards, (self.namespace, List::Schedules), (self.text, self.now), &request)
     }
 
     /// Returns the schedule of a visibility record, unless its live attributes fail the query.

@@ -10,7 +10,8 @@ use proto::temporal::api::enums::v1::{EventType, HistoryEventFilterType, Workflo
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::HistoryEvent;
 use proto::temporal::api::workflowservice::v1::{
-    GetWorkflowExecutionHistoryRequest, SignalWithStartWorkflowExecutionRequest, StartWorkflowExecutionRequest,
+    GetWorkflowExecutionHistoryRequest, ListWorkflowExecutionsRequest, SignalWithStartWorkflowExecutionRequest,
+    StartWorkflowExecutionRequest,
 };
 use tokio::task::spawn_local;
 use tokio::time::sleep;
@@ -35,7 +36,7 @@ pub struct Load {
     /// When each order and each signal was acknowledged.
     pub orders: RefCell<BTreeMap<String, Duration>>,
     pub signals: RefCell<BTreeMap<u64, Duration>>,
-    /// Describes each read that lacked a signal which was acknowledged before.
+    /// Describes each read that lacked a signal or an order which was acknowledged before.
     pub stale_reads: RefCell<Vec<String>>,
 }
 
@@ -76,6 +77,9 @@ impl Load {
                 if start_order(self.any_client(), id, SHARED_QUEUE).await.is_ok() {
                     world::count("orders");
                     self.orders.borrow_mut().insert(id.clone(), world::now());
+                    if listed(self.any_client(), id).await.is_ok_and(|runs| runs != 1) {
+                        self.stale_reads.borrow_mut().push(format!("the list of {id} at {:?}", world::now()));
+                    }
                     return;
                 }
             } else if signal(self.any_client(), number).await.is_ok() {
@@ -119,6 +123,15 @@ async fn signal(mut client: Client, number: u64) -> Result<(), Status> {
         ..Default::default()
     };
     within(pick(&[1, CALL_SECONDS]), client.signal_with_start_workflow_execution(request)).await.map(drop)
+}
+
+async fn listed(mut client: Client, id: &str) -> Result<usize, Status> {
+    let request = ListWorkflowExecutionsRequest {
+        namespace: NAMESPACE.into(),
+        query: format!("WorkflowId = '{id}'"),
+        ..Default::default()
+    };
+    Ok(within(CALL_SECONDS, client.list_workflow_executions(request)).await?.executions.len())
 }
 
 async fn history(mut client: Client, id: &str, filter: HistoryEventFilterType) -> Result<Vec<HistoryEvent>, Status> {

@@ -47,6 +47,15 @@ impl Site {
         self
     }
 
+    /// Makes the nodes serve clients from the leaders' replicas only.
+    pub fn with_hidden_replicas(mut self, are_hidden: bool) -> Self {
+        if are_hidden {
+            world::count("clusters with hidden replicas");
+            self.settings.insert_str(0, "chaos = true\nchaos_hide_replicas = true\n");
+        }
+        self
+    }
+
     pub fn zone(node: u64) -> u64 {
         node % 3
     }

@@ -18,6 +18,11 @@ fn workflows_finish_during_lasting_faults() {
 }
 
 #[test]
+fn nodes_serve_without_replicas() {
+    passes(&["21"], "hidden replicas");
+}
+
+#[test]
 fn slow_disks_on_all_nodes_end_none() {
     passes(&["5"], "signals");
 }

@@ -2,8 +2,9 @@
 #![expect(deprecated, reason = "clients still name versions by strings, and read the previous version")]
 
 use bytes::Bytes;
+use everstep_cluster::Consistency;
 use everstep_cluster::{now, Target};
-use everstep_effects::deployments::{has_pinned_workflows, Interrupted};
+use everstep_effects::deployments::has_pinned_workflows;
 use proto::everstep::deployment::v1::op::Kind;
 use proto::everstep::deployment::v1::{
     Answer, Create, CreateVersion, Delete, DeleteVersion, Promotion, SetCurrent, SetManager, SetRamping, UpdateMetadata,
@@ -251,11 +252,8 @@ pub(super) async fn deletion(
     let queues: Vec<_> = queues.iter().map(|queue| queue.for_version(Some(&version))).collect();
     let last_poll = frontend.matching.last_poll(&queues).await;
     let since = now().saturating_sub(frontend.config.deployments.poller_ttl.as_nanos() as i64);
-    let has_pinned_workflows = match has_pinned_workflows(&frontend.router, namespace_id, &version, deadline).await {
-        Ok(found) => found,
-        Err(Interrupted::Route(error)) => return Err(error.into()),
-        Err(Interrupted::Fault(fault)) => return Err(fault.into()),
-    };
+    let has_pinned_workflows =
+        has_pinned_workflows(&frontend.router, namespace_id, &version, Consistency::Linearizable, deadline).await?;
     let has_pollers = last_poll > Some(since);
     Ok(DeleteVersion { build_id: build_id.into(), skip_drainage, has_pollers, has_pinned_workflows })
 }

@@ -2,14 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use everstep_base::blocking;
 use everstep_cluster::Target;
+use everstep_reads::requests::FindPinningSchedules;
 use proto::everstep::deployment::v1::op::Kind;
 use proto::temporal::api::enums::v1::WorkerDeploymentVersionStatus as Status;
-use proto::temporal::api::schedule::v1::schedule_action::Action;
-use statemachine::deployment::overrides;
-use statemachine::tables::{self, List, VisibleKey};
-use statemachine::{Fault, Kv};
+use statemachine::tables;
 
 use super::{change, Changer};
 use crate::errors::ApiError;
@@ -40,26 +37,6 @@ pub(super) async fn delete_unused_version(changer: Changer<'_>, kept: &str) -> R
 
 /// Returns the build ids to which schedules pin their workflows, each with the id of one such schedule.
 pub(super) async fn pinned_by_schedules(changer: Changer<'_>) -> Result<BTreeMap<String, String>, ApiError> {
-    let (shards, mut pinned) = (changer.frontend.read_all(changer.deadline).await?, BTreeMap::new());
-    blocking::in_place(|| shards.iter().try_for_each(|rows| find_pins(rows, changer, &mut pinned)))?;
-    Ok(pinned)
-}
-
-fn find_pins(rows: &dyn Kv, changer: Changer<'_>, pinned: &mut BTreeMap<String, String>) -> Result<(), Fault> {
-    let mut keys = Vec::new();
-    VisibleKey::scan(rows, &List::Schedules.id(changer.namespace_id), None, &mut |key, _| {
-        keys.push(VisibleKey::decode(key));
-        true
-    })?;
-    for key in keys {
-        let row = tables::schedule(rows, key?.run)?.unwrap_or_default();
-        let Some(Action::StartWorkflow(start)) = row.schedule.and_then(|schedule| schedule.action?.action) else {
-            continue;
-        };
-        let given = start.versioning_override.and_then(|given| overrides::normalized(&given).ok());
-        let version =
-            given.as_ref().and_then(overrides::version_of).filter(|version| version.deployment_name == changer.name);
-        pinned.extend(version.map(|version| (version.build_id.clone(), row.schedule_id)));
-    }
-    Ok(())
+    let search = FindPinningSchedules { namespace_id: changer.namespace_id.into(), name: changer.name.into() };
+    Ok(changer.frontend.search(search, changer.deadline).await?.by_build_id)
 }

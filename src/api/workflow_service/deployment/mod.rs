@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use everstep_cluster::SYSTEM_SHARD;
 use everstep_raft::ReadView;
+use everstep_reads::requests::CountOtherRoutings;
 use proto::everstep::deployment::v1::op::Kind;
 use proto::everstep::deployment::v1::{Limits, Op};
 use proto::everstep::migration_service::v1::ImportedDeployment;
@@ -116,12 +117,9 @@ async fn await_copies(frontend: &Frontend, namespace_id: &str, name: &str, until
 
 /// Returns whether every data shard has the deployment's latest routing.
 async fn is_copied(frontend: &Frontend, namespace_id: &str, name: &str, deadline: Instant) -> Result<bool, ApiError> {
-    let copies = frontend.read_all(deadline).await?;
-    let system = local_rows(frontend)?;
-    let routing =
-        |rows| Ok::<_, ApiError>(tables::routing(rows, namespace_id, name)?.and_then(|stored| stored.routing));
-    let original = routing(&system)?;
-    copies.iter().try_fold(true, |is_copied, copy| Ok(is_copied && routing(copy)? == original))
+    let routing = tables::routing(&local_rows(frontend)?, namespace_id, name)?.and_then(|stored| stored.routing);
+    let search = CountOtherRoutings { namespace_id: namespace_id.into(), name: name.into(), routing };
+    Ok(frontend.search(search, deadline).await?.value == 0)
 }
 
 /// Returns a task queue's versions, as this node's replica of the system shard has them.

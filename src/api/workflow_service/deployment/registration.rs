@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::{Arc, Weak};
 
-use everstep_raft::ReadView;
+use everstep_reads::requests::CountUnregistered;
 use proto::everstep::deployment::v1::op::Kind;
 use proto::everstep::deployment::v1::{Queue, Register};
 use statemachine::deployment::routing::is_registered;
@@ -124,11 +124,18 @@ pub async fn register(frontend: &Frontend, queue: &QueueKey, version: &Version) 
     worker.register_in_turn(queue, version).await?;
     // Whoever sees the poller can pin a workflow to its version.
     let until = Instant::now() + COPY_TIMEOUT;
-    let has_it = |rows: &ReadView| is_registered(rows, queue, version).unwrap_or(false);
+    let lacking = CountUnregistered {
+        namespace_id: namespace_id.clone(),
+        queue: queue.name.clone(),
+        task_type: queue.task_type as i32,
+        version: Some(version.clone()),
+    };
     loop {
         // The pause grows with the wait, because all polls of a release wait here together.
         sleep(begun.elapsed().clamp(COPY_CHECK_INTERVAL, COPY_CHECK_INTERVAL * 20)).await;
-        if Instant::now() >= until || !frontend.read_all(until).await.is_ok_and(|shards| !shards.iter().all(has_it)) {
+        if Instant::now() >= until
+            || !frontend.search(lacking.clone(), until).await.is_ok_and(|shards| shards.value > 0)
+        {
             return Ok(());
         }
     }

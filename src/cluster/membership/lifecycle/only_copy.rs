@@ -23,9 +23,8 @@ pub async fn refuse_only_copy(neighbours: &Neighbours, directory: &Path) -> anyh
     let answers: Vec<_> = answers.filter(|answer| origin.agrees(&Origin::parse(&answer.origin))).collect();
     let mut is_confirmed = !answers.is_empty();
     let own = rollback::stored(directory)?;
-    let is_rolled_back = answers
-        .iter()
-        .any(|answer| answer.uptime.iter().any(|its| rollback::forgotten(answer.node_id, its, &own).is_some()));
+    let is_rolled_back =
+        answers.iter().any(|answer| answer.uptime.iter().any(|its| rollback::casts_doubt(&own, answer.node_id, its)));
     // A log that cannot be read is the copy of nothing.
     for (shard, committed) in blocking::in_place(|| committed(directory, is_rolled_back)).unwrap_or_default() {
         let mut applied = answers.iter().filter_map(|answer| answer.hashes.get(&shard)).flat_map(|all| &all.entries);

@@ -158,6 +158,9 @@ pub async fn last_write_set_back() {
     require(said.as_ref().is_ok_and(|said| said.contains("only copy")), "truth", || {
         format!("the status says {said:?}")
     });
+    if percent(50) {
+        faults::inject([faults::crash(follower)]).await;
+    }
     site.start(leader).await;
     seconds(10).await;
     let has_stopped = site.nodes.iter().filter_map(|&node| exit_of(node)).any(|why| why.contains("only copy"));

@@ -20,9 +20,10 @@ use crate::{bucket, workers};
 const CHECK_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Runs episodes whose faults last for one of these numbers of seconds.
-pub async fn run(lengths: &[u64]) {
+pub async fn run(lengths: &[u64], hides_replicas: bool) {
     let has_backup = percent(30);
-    let mut site = Site::new(1..=pick(&[3, 3, 3, 4, 4, 5, 5, 6, 7]), has_backup.then_some(20));
+    let mut site = Site::new(1..=pick(&[3, 3, 3, 4, 4, 5, 5, 6, 7]), has_backup.then_some(20))
+        .with_hidden_replicas(hides_replicas);
     bring_up(&site).await;
     let load = Load::start(&site.nodes, 1000);
     for _ in 0..pick(&[1, 2, 3]) {

@@ -1,13 +1,19 @@
 //! Wakes the long polls that wait for a run's new history events or for its result.
 
 use std::collections::HashMap;
+use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
 use everstep_raft::Reader;
+use futures::stream::{self, BoxStream};
+use futures::StreamExt;
 use parking_lot::Mutex;
+use proto::everstep::peer::v1::WatchRunRequest;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
+
+use crate::{Directory, Target, Traffic};
 
 /// Maximum number of runs watched on one node. Watches beyond the limit get no notifications, and wake on a timer
 /// instead.
@@ -15,6 +21,9 @@ const WATCHED_MAX: usize = 200_000;
 /// Maximum time between two wake-ups of a watch, as an Effect may be lost.
 const WAKE_INTERVAL: Duration = Duration::from_secs(5);
 const UNREGISTERED_WAKE_INTERVAL: Duration = Duration::from_secs(1);
+const RECONNECT_DELAY: Duration = Duration::from_millis(200);
+/// So many notices that have arrived together count as one.
+const NOTICES_MAX: usize = 1024;
 
 /// Progress of a run on this node's replica. Zero until the run changes for the first time after the watch has begun.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -40,7 +49,7 @@ impl Watchers {
     pub fn watch(self: &Arc<Self>, run_id: &str, reader: Option<Reader>) -> Watch {
         let mut runs = self.runs.lock();
         if !runs.contains_key(run_id) && runs.len() >= WATCHED_MAX {
-            return Watch { registered: None };
+            return Watch { registered: None, remote: None };
         }
         let watched = runs
             .entry(run_id.to_owned())
@@ -48,6 +57,7 @@ impl Watchers {
         watched.watches += 1;
         let progress = watched.progress.subscribe();
         Watch {
+            remote: None,
             registered: Some(Registered {
                 progress,
                 watchers: self.clone(),
@@ -57,23 +67,63 @@ impl Watchers {
         }
     }
 
-    pub(super) fn changed(&self, run_id: &str, progress: Progress) {
+    pub fn changed(&self, run_id: &str, progress: Progress) {
         if let Some(watched) = self.runs.lock().get(run_id) {
             watched.progress.send_replace(progress);
         }
     }
 
     /// Wakes all watches, after the replica has installed a snapshot and so skipped entries with their Effects.
-    pub(super) fn wake_all(&self) {
+    pub fn wake_all(&self) {
         for watched in self.runs.lock().values() {
             watched.progress.send_modify(|_| {});
         }
     }
 }
 
+impl Directory {
+    /// Starts to watch a run, here or at its shard's leader. The caller must read the run after this call.
+    pub fn watch(self: &Arc<Self>, target: Target<'_>, run_id: &str) -> Watch {
+        let shard = self.shard_of(target);
+        if let Some(group) = self.replica(shard) {
+            return self.watchers.watch(run_id, Some(group.add_reader(target.slot())));
+        }
+        let of_one_leader = move |(directory, run_id): (Arc<Self>, String)| {
+            let mut leadership = directory.leader_hints.watch(shard);
+            let leader = leadership.borrow_and_update().leader;
+            let opened = stream::once(async move { directory.notices_from(leader?, run_id).await });
+            let notices =
+                opened.filter_map(ready).flatten().chain(stream::once(async { sleep(RECONNECT_DELAY).await }));
+            notices.take_until(async move { leadership.changed().await })
+        };
+        let notices = stream::repeat((self.clone(), run_id.to_owned())).flat_map(of_one_leader);
+        Watch { registered: None, remote: Some(notices.ready_chunks(NOTICES_MAX).map(drop).boxed()) }
+    }
+
+    async fn notices_from(&self, node: u64, run_id: String) -> Option<BoxStream<'static, ()>> {
+        if node == self.this_node() {
+            return Some(self.notices(&run_id));
+        }
+        let opened =
+            self.peers.client_for(node, Traffic::Polls).ok()?.watch_run(WatchRunRequest { run_id }).await.ok()?;
+        Some(opened.into_inner().take_while(|notice| ready(notice.is_ok())).map(drop).boxed())
+    }
+
+    /// Yields whenever a run of a led shard may have changed. The first notice covers the time before this call.
+    pub(crate) fn notices(&self, run_id: &str) -> BoxStream<'static, ()> {
+        let later = stream::unfold(self.watchers.watch(run_id, None), |mut watch| async {
+            watch.changed().await;
+            Some(((), watch))
+        });
+        stream::iter([()]).chain(later).boxed()
+    }
+}
+
 /// A watch of one run. Dropping it ends the watch.
 pub struct Watch {
     registered: Option<Registered>,
+    /// The notices of the shard's leader, on a node without a replica.
+    remote: Option<BoxStream<'static, ()>>,
 }
 
 struct Registered {
@@ -101,10 +151,11 @@ impl Watch {
 
     /// Returns when the run has changed since the last call. May also return without a change: call it in a loop.
     pub async fn changed(&mut self) {
-        match &mut self.registered {
+        match (&mut self.registered, &mut self.remote) {
             // The result does not matter: the caller reads the run again after a change, a timeout or a closed channel.
-            Some(registered) => drop(timeout(WAKE_INTERVAL, registered.progress.changed()).await),
-            None => sleep(UNREGISTERED_WAKE_INTERVAL).await,
+            (Some(registered), _) => drop(timeout(WAKE_INTERVAL, registered.progress.changed()).await),
+            (None, Some(notices)) => drop(timeout(WAKE_INTERVAL, notices.next()).await),
+            (None, None) => sleep(UNREGISTERED_WAKE_INTERVAL).await,
         }
     }
 }

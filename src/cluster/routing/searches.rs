@@ -7,11 +7,11 @@ use std::thread::available_parallelism;
 use std::time::Duration;
 
 use everstep_base::blocking;
+use statemachine::reject::code;
+use statemachine::Reject;
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{timeout_at, Instant};
-
-use super::errors::ApiError;
 
 /// Maximum number of concurrent searches. Further ones wait.
 const SEARCHES_MAX: usize = 64;
@@ -20,7 +20,7 @@ const SHORT_SEARCH: Duration = Duration::from_millis(100);
 /// A search stops when 1/`ANSWER_SHARE` of the client's time is left, so that the response still arrives in time.
 const ANSWER_SHARE: u32 = 10;
 
-pub struct Searches {
+pub(super) struct Searches {
     all: Arc<Semaphore>,
     /// Permits for long searches: half the number of processors.
     long: Arc<Semaphore>,
@@ -34,17 +34,22 @@ impl Default for Searches {
 }
 
 impl Searches {
+    /// For callers that limit the number of their searches themselves.
+    pub(super) fn in_background() -> Self {
+        Self { long: Arc::new(Semaphore::new(SEARCHES_MAX)), ..Self::default() }
+    }
+
     /// Runs `search` on a blocking thread. The search must regularly call the function that it is given, and stop when
     /// that function returns false.
-    pub async fn run<T: Send + 'static>(
+    pub(super) async fn run<T: Send + 'static>(
         &self,
         deadline: Instant,
         search: impl FnOnce(&dyn Fn() -> bool) -> T + Send + 'static,
-    ) -> Result<T, ApiError> {
+    ) -> Result<T, Reject> {
         let begun = Instant::now();
         let until = deadline - deadline.saturating_duration_since(begun) / ANSWER_SHARE;
         let Ok(Ok(place)) = timeout_at(until, self.all.clone().acquire_owned()).await else {
-            return Err(ApiError::DeadlineExceeded);
+            return Err(Reject::new(code::DEADLINE_EXCEEDED, "context deadline exceeded"));
         };
         // If the client disconnects, this future and `caller` are dropped, which the search notices through `waits`.
         let caller = Arc::new(());
@@ -55,7 +60,7 @@ impl Searches {
             let budget = SearchBudget { until, waits, long, long_from: begun + SHORT_SEARCH, permit: OnceCell::new() };
             search(&|| budget.may_continue())
         });
-        let answer = answer.await.map_err(|_| ApiError::Internal("a search panicked"));
+        let answer = answer.await.map_err(|_| Reject::new(code::INTERNAL, "the search panicked"));
         drop(caller);
         answer
     }
@@ -74,8 +79,9 @@ impl SearchBudget {
     /// Returns false once the client has disconnected or the time is up. Blocks a long search until it has a permit.
     fn may_continue(&self) -> bool {
         if self.waits.strong_count() > 0 && self.permit.get().is_none() && Instant::now() > self.long_from {
-            let permit = timeout_at(self.until, self.long.clone().acquire_owned());
-            if let Ok(Ok(permit)) = Handle::current().block_on(permit) {
+            let wait =
+                || Handle::current().block_on(timeout_at(self.until, self.long.clone().acquire_owned())).ok()?.ok();
+            if let Some(permit) = self.long.clone().try_acquire_owned().ok().or_else(wait) {
                 let _ = self.permit.set(permit);
             }
         }

@@ -7,25 +7,13 @@
 
 use std::collections::BTreeSet;
 
-use everstep_reads::query::{Query, Record, DIVISION};
-use proto::everstep::batch::v1::{Start, Target};
+use proto::everstep::batch::v1::Target;
 use proto::temporal::api::enums::v1::WorkflowExecutionStatus as Status;
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
-use proto::temporal::api::workflowservice::v1::start_batch_operation_request::Operation;
 use statemachine::workflow::run::{find, Run};
 use statemachine::{state, tables, Fault, Kv};
 
-/// Begins a job's position while the job reads the runs that have closed. No page token begins with these bytes.
-pub(super) const CLOSED_RUNS: &[u8] = b"closed runs:";
-
-/// Returns whether a job's operation is meant for a whole chain of runs.
-pub(super) fn are_followed(start: &Start) -> bool {
-    match start.request.as_ref().and_then(|request| request.operation.as_ref()) {
-        Some(Operation::TerminationOperation(_) | Operation::CancellationOperation(_)) => true,
-        Some(Operation::SignalOperation(_)) => start.confirmation.is_some(),
-        _ => false,
-    }
-}
+use crate::query::{Query, Record, DIVISION};
 
 /// Returns the query for the runs that were open at `until`, and have closed in a way that allows a next run. It names
 /// the namespace division so that it hides no run; the job's own query decides about that.
@@ -50,7 +38,7 @@ pub(super) struct Continued<'j> {
 
 impl Continued<'_> {
     /// Returns the target for a closed run that matched the job's query while it was open, if its chain has an open run
-    /// that the job has not reached. `rows` are those of the run's shard.
+    /// that the job has not reached.
     pub(super) fn target(&self, rows: &dyn Kv, closed: WorkflowExecutionInfo) -> Result<Option<Target>, Fault> {
         let open = WorkflowExecutionInfo { status: Status::Running as i32, close_time: None, ..closed };
         let Some(run) = open.execution.as_ref().filter(|_| self.query.matches(&Record(&open))) else { return Ok(None) };
