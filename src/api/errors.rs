@@ -53,7 +53,9 @@ impl From<RouteError> for ApiError {
                 Scope::System,
                 "too little disk space is left on this shard's nodes",
             )),
-            RouteError::Unknown { .. } | RouteError::Unavailable { .. } => Self::Unavailable(error.to_string()),
+            RouteError::Unknown { .. } | RouteError::Unavailable { .. } | RouteError::Split => {
+                Self::Unavailable(error.to_string())
+            }
         }
     }
 }

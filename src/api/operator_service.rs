@@ -91,7 +91,10 @@ async fn list_clusters(
         cluster_name: frontend.config.cluster_name.clone(),
         cluster_id: cluster.cluster_id.clone(),
         initial_failover_version: 1,
-        history_shard_count: i32::try_from(cluster.data_shards).unwrap_or(i32::MAX),
+        history_shard_count: i32::try_from(
+            statemachine::split::layout::ranges(cluster.data_shards, &cluster.splits).len(),
+        )
+        .unwrap_or(i32::MAX),
         is_connection_enabled: true,
         is_replication_enabled: true,
         ..Default::default()

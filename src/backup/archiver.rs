@@ -142,7 +142,7 @@ impl Archiver {
             self.needs_snapshots.notify_one();
         }
         copies.copy_logs(Round::Changes).await?;
-        if (0..=copies.source.data_shards() as usize).any(|shard| !copies.has_base(shard)) {
+        if copies.lacks_a_base() {
             self.needs_snapshots.notify_one();
         }
         Ok(())
@@ -150,7 +150,7 @@ impl Archiver {
 
     async fn keep_snapshots(&self, copies: &Copies, first_delay: Duration) {
         // In a new backup, the log is copied first; `copy_logs` then signals that snapshots are needed.
-        let is_new = (0..=copies.source.data_shards() as usize).any(|shard| !copies.has_base(shard));
+        let is_new = copies.lacks_a_base();
         let mut delay = if is_new { self.settings.snapshot_every } else { first_delay };
         loop {
             timeout(delay, self.needs_snapshots.notified()).await.ok();
@@ -213,6 +213,7 @@ impl Archiver {
                     "the backup has a gap: no node has these log entries any more"
                 );
             }
+            status.splits = copies.known().splits_copied as u32;
             let stored = &copies.known().stored;
             status.time = stored.latest().unwrap_or_default();
             status.copied =

@@ -9,11 +9,12 @@ use std::fmt;
 use anyhow::{bail, ensure, Context};
 use everstep_base::boxed;
 use futures::{stream, StreamExt, TryStreamExt};
+use statemachine::state::Split;
 
 use super::objects::{
     file_path, Description, Missing, Progress, ShardObjects, SnapshotName, CLUSTER, FORMAT, PROGRESS, SHARDS_MAX,
 };
-use super::ranges::{intersect, TimeRange};
+use super::ranges::TimeRange;
 use super::Storage;
 
 /// Maximum number of snapshot manifests that are read concurrently.
@@ -27,6 +28,9 @@ pub struct StoredCluster {
     /// The stored objects, indexed by shard number. Empty if `cluster.json` is missing or damaged.
     pub(super) shards: Vec<ShardObjects>,
     pub(super) records_gaps: bool,
+    /// The number of data shards before any split.
+    pub(super) first_shards: u32,
+    pub(super) splits: Vec<Split>,
 }
 
 /// A missing or damaged part of a backup.
@@ -62,10 +66,10 @@ impl StoredCluster {
     pub(super) async fn read(storage: &Storage, uuid: &str) -> anyhow::Result<Self> {
         let text = storage.read(&format!("{uuid}/{CLUSTER}")).await?.unwrap_or_default();
         let description = serde_json::from_slice::<Description>(&text).ok();
-        if let Some(description) = description.filter(|description| description.data_shards <= SHARDS_MAX) {
+        if let Some(description) = description.filter(|description| description.last_shard() <= SHARDS_MAX) {
             // `cluster.json` has no checksum, and a shard count that is too low would make a restore skip shards. So
             // trust the count only if no further shard has snapshots.
-            if storage.list(&format!("{uuid}/{}/snapshots", description.data_shards + 1)).await?.is_empty() {
+            if storage.list(&format!("{uuid}/{}/snapshots", description.last_shard() + 1)).await?.is_empty() {
                 return Self::read_as(storage, uuid, description).await;
             }
         }
@@ -74,18 +78,19 @@ impl StoredCluster {
 
     /// Like `read`, but takes the cluster's description from the caller instead of `cluster.json`.
     pub(super) async fn read_as(storage: &Storage, uuid: &str, description: Description) -> anyhow::Result<Self> {
-        let Description { format, cluster_id, data_shards, records_gaps } = description;
+        let last_shard = description.last_shard();
+        let Description { format, cluster_id, data_shards: first_shards, records_gaps, splits } = description;
         ensure!(format <= FORMAT, "the backup of `{cluster_id}` was made by a newer version of Everstep");
         // Read `progress.json` before listing, because it is written after the objects that it refers to. If it is
         // missing, only the time that idle shards have reached is unknown.
         let text = storage.read(&format!("{uuid}/{PROGRESS}")).await?.unwrap_or_default();
         let progress = Progress::decode(&text);
         let mut shards = Vec::new();
-        for shard in 0..=data_shards as usize {
+        for shard in 0..=last_shard as usize {
             let objects = list_shard(storage, &format!("{uuid}/{shard}")).await?;
             shards.push(ShardObjects { progress: progress.get(shard).copied(), ..objects });
         }
-        Ok(Self { uuid: uuid.into(), cluster_id, shards, records_gaps })
+        Ok(Self { uuid: uuid.into(), cluster_id, shards, records_gaps, first_shards, splits })
     }
 
     /// Returns the path of a shard's folder in the backup storage.
@@ -95,9 +100,7 @@ impl StoredCluster {
 
     /// Returns the time ranges to which every shard, and thus the cluster, can be restored, oldest first.
     pub fn ranges(&self) -> Vec<TimeRange> {
-        let all = if self.shards.is_empty() { Vec::new() } else { vec![TimeRange::ALL] };
-        let common = self.shards.iter().fold(all, |common, shard| intersect(&common, &shard.ranges()));
-        common.into_iter().filter_map(TimeRange::in_milliseconds).collect()
+        self.ranges_of(&self.shards_at(i64::MIN)).into_iter().filter_map(TimeRange::in_milliseconds).collect()
     }
 
     pub fn can_restore(&self, moment: i64) -> bool {
@@ -111,7 +114,11 @@ impl StoredCluster {
 
     /// Returns the time up to which all shards were copied. It is later than the latest moment if objects are lost.
     pub fn copied_until(&self) -> Option<i64> {
-        let until = self.shards.iter().map(ShardObjects::copied_until).min()??;
+        let of_shard = |shard: usize| {
+            let mut lineage = std::iter::successors(Some(shard), |shard| Some(self.origin_of(*shard)?.parent as usize));
+            lineage.find_map(|shard| self.shards[shard].copied_until())
+        };
+        let until = self.live_shards().into_iter().map(of_shard).min()??;
         TimeRange { from: 0, until }.in_milliseconds().map(|range| range.until)
     }
 
@@ -126,11 +133,13 @@ impl StoredCluster {
     /// Returns the losses that object names, sizes and manifests reveal, without reading files or log segments.
     pub fn problems(&self) -> Vec<Problem> {
         let mut problems = if self.shards.is_empty() { vec![Problem::NoDescription] } else { Vec::new() };
-        if self.records_gaps && self.shards.iter().any(|shard| shard.progress.is_none()) {
+        if self.records_gaps && self.shards_at(i64::MIN).into_iter().any(|shard| self.shards[shard].progress.is_none())
+        {
             problems.push(Problem::NoProgress);
         }
+        let live = self.live_shards();
         for (shard, objects) in self.shards.iter().enumerate() {
-            if objects.snapshots.is_empty() {
+            if objects.snapshots.is_empty() && live.contains(&shard) && self.inherited(shard).is_none() {
                 problems.push(Problem::NoSnapshot { shard });
             }
             for (&snapshot, manifest) in &objects.snapshots {
@@ -142,7 +151,7 @@ impl StoredCluster {
                     }
                 });
             }
-            let lost = objects.lost_entries().into_iter().filter(|entries| !self.was_purged(objects, entries));
+            let lost = self.lost_entries(shard).into_iter().filter(|entries| !self.was_purged(objects, entries));
             problems.extend(lost.map(|entries| Problem::LostEntries { shard, entries }));
         }
         problems
@@ -250,7 +259,7 @@ mod tests {
             ShardObjects::example(&[(1, 100 * MS)], &[(2, 9, 200 * MS), (12, 13, 300 * MS)]),
             ShardObjects::example(&[(1, 50 * MS), (20, 180 * MS)], &[(2, 9, 120 * MS), (21, 30, 400 * MS)]),
         ];
-        let mut cluster = StoredCluster { shards, ..StoredCluster::default() };
+        let mut cluster = StoredCluster { shards, first_shards: 1, ..StoredCluster::default() };
         assert_eq!(in_ms(cluster.ranges()), [(100, 120), (180, 200)]);
         assert_eq!(in_ms(cluster.gaps()), [(120, 180), (200, 300)]);
         let lost = |shard, first, last| Problem::LostEntries { shard, entries: Missing { first, last } };

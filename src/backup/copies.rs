@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::objects::CLUSTER;
 use anyhow::{bail, ensure, Context};
 use bytes::Bytes;
 use everstep_base::rate_limit::Pacer;
@@ -15,7 +16,7 @@ use statemachine::time::{MILLISECOND, SECOND};
 
 use super::checks::FileChecks;
 use super::log_copy::LogCopy;
-use super::objects::{Description, Missing, Progress, ShardObjects, FORMAT, PROGRESS};
+use super::objects::{Description, Missing, Progress, ShardObjects, PROGRESS};
 use super::source::SourceCluster;
 use super::{Source, Storage, StoredCluster};
 
@@ -23,6 +24,9 @@ use super::{Source, Storage, StoredCluster};
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum attempts of `create`, which starts over if logs are purged or objects are lost while it runs.
 const ATTEMPTS_MAX: usize = 3;
+/// A round that a split interrupts is repeated for so long, at this interval.
+const SPLIT_TIMEOUT: Duration = Duration::from_secs(5);
+const SPLIT_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Longest wait for a shard's time to catch up with the other shards.
 const TIMES_DIFFER_MAX: i64 = 10 * SECOND;
 
@@ -51,6 +55,8 @@ pub(super) struct Known {
     /// For each shard, the index up to which the copied log is known to change rows. A snapshot older than this is
     /// outdated.
     pub(super) changed: Vec<u64>,
+    /// The backup needs nothing more from the parents of so many splits.
+    pub(super) splits_copied: usize,
     /// Log gaps that `take_gaps` has not returned yet.
     gaps: Vec<Gap>,
     /// During a storage listing: the objects that were written or deleted since it began, which it may miss.
@@ -65,6 +71,14 @@ pub(super) struct Change {
 }
 
 impl Known {
+    /// Makes room for at least so many shards.
+    pub(super) fn grow(&mut self, shards: usize, logs: &mut Vec<Option<LogCopy>>) {
+        let shards = shards.max(logs.len());
+        self.stored.shards.resize_with(shards, ShardObjects::default);
+        self.changed.resize(shards, 0);
+        logs.resize_with(shards, || None);
+    }
+
     pub(super) fn note(&mut self, change: Change) {
         match change.bytes {
             Some(bytes) => self.stored.shards[change.shard].add(&change.path, bytes),
@@ -90,13 +104,19 @@ impl Copies {
     /// `bytes_per_second`.
     pub async fn open(storage: &Arc<Storage>, source: &Source, bytes_per_second: u64) -> anyhow::Result<Self> {
         let source = source.cluster().await?;
-        let shards = source.data_shards() as usize + 1;
+        let shards = source.description().last_shard() as usize + 1;
         let stored = StoredCluster { shards: vec![ShardObjects::default(); shards], ..StoredCluster::default() };
         let copies = Self {
             storage: storage.clone(),
             source,
             pacer: Pacer::per_second(bytes_per_second.max(1) as f64),
-            known: Mutex::new(Known { stored, changed: vec![0; shards], gaps: Vec::new(), unlisted: None }),
+            known: Mutex::new(Known {
+                stored,
+                changed: vec![0; shards],
+                gaps: Vec::new(),
+                splits_copied: 0,
+                unlisted: None,
+            }),
             listing: tokio::sync::Mutex::default(),
             logs: tokio::sync::Mutex::new((0..shards).map(|_| None).collect()),
             checks: tokio::sync::Mutex::new(FileChecks::new(bytes_per_second)),
@@ -141,29 +161,92 @@ impl Copies {
 
     /// Copies everything that was committed before the call. Returns the latest time that a shard has reached.
     pub(super) async fn copy_logs(&self, round: Round) -> anyhow::Result<i64> {
+        let begun = tokio::time::Instant::now();
+        while begun.elapsed() < SPLIT_TIMEOUT {
+            let error = match self.copy_round(round).await {
+                Err(error) => error,
+                copied => return copied,
+            };
+            let is_refreshed = self.source.refresh().await.is_ok();
+            let has_split = self.source.description().splits.len() > self.known().stored.splits.len();
+            if !is_refreshed || !(has_split || self.source.is_splitting()) {
+                return Err(error);
+            }
+            tokio::time::sleep(SPLIT_RETRY_DELAY).await;
+        }
+        self.copy_round(round).await
+    }
+
+    /// Records the cluster's new splits, before any object of their children is stored.
+    async fn follow_splits(&self, logs: &mut Vec<Option<LogCopy>>) -> anyhow::Result<()> {
+        self.source.refresh_if_old().await?;
+        let (description, stored) = (self.source.description(), self.known().stored.splits.clone());
+        ensure!(
+            description.splits.starts_with(&stored),
+            super::log_copy::WentBack("the backup has splits that the cluster does not know".into())
+        );
+        if description.splits != stored {
+            self.describe(&description).await?;
+            let mut known = self.known();
+            known.grow(description.last_shard() as usize + 1, logs);
+            known.stored.splits = description.splits;
+        }
+        Ok(())
+    }
+
+    /// Returns whether a split shard has entries that the backup needs, and can still get.
+    fn lacks_end(&self, stored: &StoredCluster, shard: usize) -> bool {
+        let copied = stored.shards[shard].copied_until().or(stored.origin_of(shard).map(|_| 0));
+        self.source.has_retired(shard)
+            && copied.zip(stored.end_of(shard)).is_some_and(|(until, split)| until < split.time)
+    }
+
+    async fn copy_round(&self, round: Round) -> anyhow::Result<i64> {
         let mut slots = self.logs.lock().await;
+        self.follow_splits(&mut slots).await?;
+        let live = &self.known().stored.live_shards();
         // Take the log copiers out of their slots, so that a failed or cancelled round discards their partial state.
-        let logs =
-            slots.iter_mut().enumerate().map(|(shard, log)| log.take().unwrap_or_else(|| LogCopy::new(self, shard)));
-        let mut logs: Vec<LogCopy> = logs.collect();
+        let taken = slots.iter_mut().map(Option::take).enumerate();
+        let open = taken.filter(|(shard, _)| live.contains(shard) || self.lacks_end(&self.known().stored, *shard));
+        let mut logs = Vec::from_iter(open.map(|(shard, log)| log.unwrap_or_else(|| LogCopy::new(self, shard))));
+        let shards = Vec::from_iter(logs.iter().map(|log| log.shard));
         let fetched = join_all(logs.iter_mut().map(|log| log.fetch(self))).await;
         let latest = logs.iter().map(|log| log.progress().until).max().unwrap_or_default();
         let moment = (latest / MILLISECOND + 1) * MILLISECOND;
         // Let every shard finish even if one fails. Otherwise the healthy shards' logs could be purged uncopied.
         let finished = logs.iter_mut().zip(fetched).map(|(log, fetched)| async move {
             fetched?;
-            if round == Round::Complete {
+            if round == Round::Complete && live.contains(&log.shard) {
                 self.reach(log, moment).await?;
             }
             log.store(self, round).await
         });
-        all_shards(join_all(finished).await)?;
-        let progress: Vec<_> = logs.iter().map(LogCopy::progress).collect();
+        all_shards(shards, join_all(finished).await)?;
+        ensure!(
+            logs.iter().all(|log| self
+                .known()
+                .stored
+                .end_of(log.shard)
+                .is_none_or(|split| log.progress().until >= split.time)),
+            "a replica lacks the end of a split shard"
+        );
+        let mut progress = Vec::from_iter(self.known().stored.shards.iter().map(|objects| Progress {
+            last: objects.stretches().last().map_or(0, |log| log.last).max(objects.progress.unwrap_or_default().last),
+            until: objects.copied_until().unwrap_or_default(),
+            has_ended: true,
+        }));
+        logs.iter()
+            .for_each(|log| progress[log.shard] = Progress { has_ended: !live.contains(&log.shard), ..log.progress() });
         self.storage.write(&format!("{}/{PROGRESS}", self.source.uuid), Progress::encode(&progress)?.into()).await?;
         for (objects, progress) in self.known().stored.shards.iter_mut().zip(progress) {
             objects.progress = Some(progress);
         }
-        *slots = logs.into_iter().map(Some).collect();
+        for log in logs {
+            let shard = log.shard;
+            slots[shard] = Some(log);
+        }
+        let mut known = self.known();
+        known.splits_copied = known.stored.splits.len();
         Ok(moment)
     }
 
@@ -177,7 +260,9 @@ impl Copies {
                 "its time is {seconds} s behind another shard's: check the nodes' clocks"
             );
             tokio::time::sleep(Duration::from_nanos(behind.unsigned_abs())).await;
+            let before = log.progress().until;
             log.fetch(self).await?;
+            ensure!(log.progress().until > before, "its time stands still, because it is being split");
         }
         Ok(())
     }
@@ -185,21 +270,23 @@ impl Copies {
     /// Replaces lost or damaged objects, and copies a new snapshot of each shard that has changed since its last
     /// snapshot.
     pub(super) async fn repair_and_copy_snapshots(&self) -> anyhow::Result<()> {
-        let shards = 0..=self.source.data_shards() as usize;
-        let copied = shards.map(|shard| async move {
+        let (shards, live) = &{
+            let stored = &self.known().stored;
+            (0..stored.shards.len(), stored.live_shards())
+        };
+        let copied = shards.clone().map(|shard| async move {
             let files = self.check_newest_snapshot(shard).await;
-            let (log, snapshot) = (self.repair_log(shard).await, self.copy_snapshot(shard).await);
+            let log = self.repair_log(shard).await;
+            let snapshot = if live.contains(&shard) { self.copy_snapshot(shard).await } else { Ok(()) };
             files.and(snapshot).and(log)?;
             self.delete_incomplete_snapshots(shard).await
         });
         // Not `try_join_all`: an upload that is dropped leaves its parts in the bucket.
-        all_shards(join_all(copied).await)
+        all_shards(shards.clone(), join_all(copied).await)
     }
 
-    /// Returns the contents of `cluster.json` as this version writes it.
-    pub(super) fn description(&self) -> Description {
-        let (cluster_id, data_shards) = (self.source.cluster_id(), self.source.data_shards());
-        Description { format: FORMAT, cluster_id, data_shards, records_gaps: true }
+    pub(super) async fn describe(&self, description: &Description) -> anyhow::Result<()> {
+        self.storage.write(&format!("{}/{CLUSTER}", self.source.uuid), serde_json::to_vec(description)?.into()).await
     }
 
     pub(super) fn folder(&self, shard: usize) -> String {
@@ -232,6 +319,6 @@ impl Copies {
 }
 
 /// Returns the first error in the results of all shards.
-fn all_shards(results: Vec<anyhow::Result<()>>) -> anyhow::Result<()> {
-    results.into_iter().enumerate().try_for_each(|(shard, result)| result.with_context(|| format!("shard {shard}")))
+fn all_shards(shards: impl IntoIterator<Item = usize>, results: Vec<anyhow::Result<()>>) -> anyhow::Result<()> {
+    shards.into_iter().zip(results).try_for_each(|(shard, result)| result.with_context(|| format!("shard {shard}")))
 }

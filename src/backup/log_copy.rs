@@ -8,6 +8,7 @@
 use anyhow::{bail, Context};
 use everstep_base::blocking;
 use proto::everstep::backup::v1::{CopyLogRequest, LogPart};
+use statemachine::split::FIRST_INDEX;
 use tonic::{Code, Streaming};
 
 use super::checks::read_segment;
@@ -25,11 +26,11 @@ const IDLE_ENTRIES_MAX: u64 = 1000;
     "{0}: the cluster has gone back to earlier data, so this backup cannot be continued; use another storage, and keep this \
      one, which may have the only copy of the later writes"
 )]
-pub(super) struct WentBack(String);
+pub(super) struct WentBack(pub(super) String);
 
 /// The end of a shard's log in a backup, with the entries that are fetched but not stored yet.
 pub(super) struct LogCopy {
-    shard: usize,
+    pub(super) shard: usize,
     segment: SegmentWriter,
     /// False until the index at which the backup's log starts is known.
     has_begun: bool,
@@ -52,9 +53,16 @@ enum Fetched {
 impl LogCopy {
     /// Creates a log copier that resumes after the shard's last stored entry.
     pub(super) fn new(copies: &Copies, shard: usize) -> Self {
-        let objects = &copies.known().stored.shards[shard];
+        let stored = &copies.known().stored;
+        let objects = &stored.shards[shard];
+        // The log of a child continues that of its parent.
+        let after_parent = stored
+            .origin_of(shard)
+            .filter(|split| !stored.shards[split.parent as usize].log.is_empty())
+            .map(|_| FIRST_INDEX);
         let in_log = objects.stretches().last().map(|log| log.last);
-        let last = in_log.or(objects.complete_snapshots().next_back().map(|(snapshot, _)| snapshot.index));
+        let last =
+            in_log.or(objects.complete_snapshots().next_back().map(|(snapshot, _)| snapshot.index)).or(after_parent);
         Self {
             has_begun: last.is_some(),
             is_compared: false,
@@ -75,7 +83,7 @@ impl LogCopy {
 
     /// Returns how far the shard is copied, once `store` has succeeded.
     pub(super) fn progress(&self) -> Progress {
-        Progress { last: self.segment.first() - 1, until: self.until }
+        Progress { last: self.segment.first() - 1, until: self.until, has_ended: false }
     }
 
     /// Fetches everything that was committed before the call. If no replica has the next entry, goes on after a gap.
@@ -112,7 +120,7 @@ impl LogCopy {
             let request = CopyLogRequest { shard: replica.shard, from };
             let first_part = async { next_part(in_time(replica.client.copy_log(request)).await?.get_mut()).await };
             match first_part.await {
-                Ok(Some(part)) if part.entries.first() == Some(&stored) => return Ok(()),
+                Ok(Some(part)) if part.entries.first().is_none_or(|entry| *entry == stored) => return Ok(()),
                 Ok(Some(_)) => bail!(WentBack(format!("its log entry {from} is not the stored one"))),
                 // The replica has purged that entry, so there is nothing to compare.
                 Ok(None) => return Ok(()),
@@ -145,6 +153,9 @@ impl LogCopy {
 
     /// Copies log entries again that the backup storage has lost. Records a gap if the nodes have purged them.
     pub(super) async fn refill(copies: &Copies, shard: usize, entries: Missing) -> anyhow::Result<()> {
+        if copies.known().stored.end_of(shard).is_some() && !copies.source.has_retired(shard) {
+            return copies.record_gap(shard, entries).await;
+        }
         let mut log = Self::at(shard, entries.first);
         let fetched = log.fetch_up_to(copies, entries.last).await?;
         log.write_segment(copies).await?;

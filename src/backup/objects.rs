@@ -1,7 +1,7 @@
 //! Names and contents of the objects of a backup.
 //!
 //! ```text
-//! <UUID of the cluster>/cluster.json                       its name and the number of its data shards
+//! <UUID of the cluster>/cluster.json                       its name, the number of its first data shards, and their splits
 //! <UUID of the cluster>/progress.json                      how far the latest copy has come in each shard
 //! <UUID of the cluster>/claims/<seal number>               the promoted standby, a recovery, or that the seal was undone
 //! <UUID of the cluster>/seals/<seal number>                the cluster used this storage when it was sealed
@@ -17,16 +17,18 @@ use std::collections::BTreeMap;
 use proto::everstep::peer::v1::{SnapshotFile, SnapshotManifest};
 use proto::Message;
 use serde::{Deserialize, Serialize};
+use statemachine::state::Split;
 
 pub(super) const CLUSTER: &str = "cluster.json";
 pub(super) const PROGRESS: &str = "progress.json";
-/// Version of the backup format. A binary refuses backups with a higher version than its own.
-pub(super) const FORMAT: u32 = 1;
+/// Version of the backup format. A binary refuses backups with a higher version than its own. A backup has version 1 until
+/// its cluster splits a shard.
+pub(super) const FORMAT: u32 = 2;
 /// Largest data shard count that is accepted in `cluster.json`.
 pub(super) const SHARDS_MAX: u32 = 4096;
 
 /// Contents of `cluster.json`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct Description {
     pub(super) format: u32,
     pub(super) cluster_id: String,
@@ -34,6 +36,35 @@ pub(super) struct Description {
     /// True if purged entries are always recorded in `gaps/`, so that any other missing entry means a lost object.
     #[serde(default)]
     pub(super) records_gaps: bool,
+    #[serde(default, skip_serializing_if = "Vec::is_empty", with = "hashed_splits")]
+    pub(super) splits: Vec<Split>,
+}
+
+impl Description {
+    /// Returns the highest number that any shard has had.
+    pub(super) fn last_shard(&self) -> u32 {
+        self.splits.iter().flat_map(|split| &split.children).map(|child| child.shard).fold(self.data_shards, u32::max)
+    }
+}
+
+/// Stores splits as a `Lineage` message and its hash, both in hex, because a changed digit would restore the wrong shards.
+mod hashed_splits {
+    use proto::Message;
+    use serde::de::Error;
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+    use statemachine::state::{Lineage, Split};
+
+    pub(super) fn serialize<S: Serializer>(splits: &[Split], to: S) -> Result<S::Ok, S::Error> {
+        let encoded = Lineage { splits: splits.to_vec() }.encode_to_vec();
+        [hex::encode(&encoded), blake3::hash(&encoded).to_string()].serialize(to)
+    }
+
+    pub(super) fn deserialize<'d, D: Deserializer<'d>>(from: D) -> Result<Vec<Split>, D::Error> {
+        let [text, hash] = <[String; 2]>::deserialize(from)?;
+        let encoded = hex::decode(text).ok().filter(|encoded| blake3::hash(encoded).to_string() == hash);
+        let lineage = encoded.and_then(|encoded| Lineage::decode(encoded.as_slice()).ok());
+        lineage.map(|lineage| lineage.splits).ok_or_else(|| D::Error::custom("the splits do not match their hash"))
+    }
 }
 
 /// How far a shard has been copied. This record lets an idle shard's restorable time advance without new log segments,
@@ -44,6 +75,9 @@ pub struct Progress {
     pub last: u64,
     /// No entry after `last` changes the shard's rows up to this time.
     pub until: i64,
+    /// The shard was split, and its children go on.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_ended: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -76,7 +110,7 @@ struct ProgressFile {
 impl Progress {
     /// Returns the moment up to which all shards are copied.
     pub(super) fn of_all(shards: &[Self]) -> i64 {
-        shards.iter().map(|shard| shard.until).min().unwrap_or_default()
+        shards.iter().filter(|shard| !shard.has_ended).map(|shard| shard.until).min().unwrap_or_default()
     }
 
     pub(super) fn encode(shards: &[Self]) -> serde_json::Result<Vec<u8>> {
@@ -91,7 +125,8 @@ impl Progress {
 
     fn hash(shards: &[Self]) -> String {
         let numbers = shards.iter().flat_map(|shard| [shard.last.to_le_bytes(), shard.until.to_le_bytes()]);
-        blake3::hash(&numbers.flatten().collect::<Vec<_>>()).to_string()
+        let ended = (0_u64..).zip(shards).filter(|(_, shard)| shard.has_ended).map(|(number, _)| number.to_le_bytes());
+        blake3::hash(&numbers.chain(ended).flatten().collect::<Vec<_>>()).to_string()
     }
 }
 
@@ -209,7 +244,7 @@ mod tests {
 
     #[test]
     fn a_corrupt_progress_file_is_ignored() {
-        let shards = [Progress { last: 7, until: 1234 }];
+        let shards = [Progress { last: 7, until: 1234, has_ended: false }];
         let text = String::from_utf8(Progress::encode(&shards).expect("numbers")).expect("JSON");
         assert_eq!(Progress::decode(text.as_bytes()), shards);
         assert_eq!(Progress::decode(text.replace(":1234", ":9234").as_bytes()), []);

@@ -18,6 +18,10 @@ use super::{Storage, StoredCluster, TimeRange};
 /// still being copied, because the manifest is stored last.
 const UNUSED_FILES_KEPT: chrono::TimeDelta = chrono::TimeDelta::days(1);
 
+/// What is kept of a shard that began within the retention period, and of a parent that no child needs.
+const BEFORE_ALL: SnapshotName = SnapshotName { index: 0, time: 0 };
+const AFTER_ALL: SnapshotName = SnapshotName { index: u64::MAX, time: i64::MAX };
+
 /// What pruning removed, or would remove in a dry run.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Pruned {
@@ -76,8 +80,9 @@ async fn intact_snapshots_to_keep(
     'again: loop {
         let Some(kept) = snapshots_to_keep(cluster, oldest) else { return Ok(None) };
         for (shard, name) in kept.iter().enumerate() {
+            let has_parent = cluster.inherited(shard).is_some();
             let (folder, objects) = (cluster.folder(shard), &mut cluster.shards[shard]);
-            let has_older = objects.snapshots.keys().next() != Some(name);
+            let has_older = has_parent || objects.snapshots.keys().next() != Some(name);
             let Some(manifest) = objects.snapshots.get(name).and_then(Option::as_ref).filter(|_| has_older) else {
                 continue;
             };
@@ -96,7 +101,22 @@ async fn intact_snapshots_to_keep(
 fn snapshots_to_keep(cluster: &StoredCluster, oldest: i64) -> Option<Vec<SnapshotName>> {
     let first = cluster.ranges().iter().find(|range| range.until >= oldest).map(|range| range.from.max(oldest));
     let moment = first.or(cluster.latest())?;
-    cluster.shards.iter().map(|objects| objects.snapshots_for(moment).first().copied()).collect()
+    let mut kept = vec![BEFORE_ALL; cluster.shards.len()];
+    cluster.splits_until(moment).for_each(|split| kept[split.parent as usize] = AFTER_ALL);
+    for mut shard in cluster.shards_at(moment) {
+        kept[shard] = *cluster.snapshots_for(shard, moment).first()?;
+        while Some(kept[shard]) == cluster.inherited(shard) {
+            let (parent, snapshot) = cluster.parent_snapshot(shard)?;
+            (kept[parent], shard) = (snapshot, parent);
+        }
+    }
+    // While a parent stays, a missing beginning of a child's log would look like a loss.
+    for split in &cluster.splits {
+        if kept[split.parent as usize] != AFTER_ALL {
+            split.children.iter().for_each(|child| kept[child.shard as usize] = BEFORE_ALL);
+        }
+    }
+    Some(kept)
 }
 
 /// Returns the paths of the objects that precede the snapshot `kept`, except log segments within the retention period.
@@ -143,7 +163,11 @@ mod tests {
 
     /// Prunes the shards and returns the time ranges that remain restorable, in milliseconds.
     fn pruned(shards: &[ShardObjects], oldest: i64) -> Vec<(i64, i64)> {
-        let mut cluster = StoredCluster { shards: shards.to_vec(), ..StoredCluster::default() };
+        let mut cluster = StoredCluster {
+            shards: shards.to_vec(),
+            first_shards: shards.len() as u32 - 1,
+            ..StoredCluster::default()
+        };
         let kept = snapshots_to_keep(&cluster, oldest * MS).expect("something can be restored");
         for (objects, kept) in cluster.shards.iter_mut().zip(kept) {
             unused(objects, kept, oldest * MS).iter().for_each(|path| objects.remove(path));
@@ -162,7 +186,7 @@ mod tests {
     #[test]
     fn log_from_before_the_first_snapshot_stays_as_long_as_any_other() {
         let shard = ShardObjects::example(&[(10, 100)], &[(1, 9, 90), (10, 20, 150)]);
-        let removed = |oldest| unused(&shard, shard.snapshots_for(100)[0], oldest).len();
+        let removed = |oldest| unused(&shard, shard.snapshots_for(100, None)[0], oldest).len();
         assert_eq!([90, 91].map(removed), [0, 1]);
     }
 

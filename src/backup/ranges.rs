@@ -67,26 +67,28 @@ impl ShardObjects {
     }
 
     /// Returns each usable snapshot with the times that it and the log after it restore, the oldest first.
-    fn snapshot_ranges(&self) -> Vec<(SnapshotName, TimeRange)> {
+    /// `inherited` stands for the rows that the shard's parent gives it.
+    fn snapshot_ranges(&self, inherited: Option<SnapshotName>) -> Vec<(SnapshotName, TimeRange)> {
         let stretches = self.stretches();
         let range = |snapshot: SnapshotName| {
             let follows = |log: &&LogName| (log.first.saturating_sub(1)..=log.last).contains(&snapshot.index);
             let log = stretches.iter().find(follows);
             let last = log.map_or(snapshot.index, |log| log.last);
             let idle = self.progress.filter(|progress| progress.last <= last).map(|progress| progress.until);
-            let until = log.map(|log| log.time).max(idle)?;
+            let until =
+                log.map(|log| log.time).max(idle).max((Some(snapshot) == inherited).then_some(snapshot.time))?;
             (until >= snapshot.time).then_some((snapshot, TimeRange { from: snapshot.time, until }))
         };
-        self.complete_snapshots().filter_map(|(snapshot, _)| range(snapshot)).collect()
+        inherited.into_iter().chain(self.complete_snapshots().map(|(snapshot, _)| snapshot)).filter_map(range).collect()
     }
 
-    pub(super) fn ranges(&self) -> Vec<TimeRange> {
-        merge(self.snapshot_ranges().into_iter().map(|(_, range)| range).collect())
+    pub(super) fn ranges(&self, inherited: Option<SnapshotName>) -> Vec<TimeRange> {
+        merge(self.snapshot_ranges(inherited).into_iter().map(|(_, range)| range).collect())
     }
 
     /// Returns the snapshots from which a time can be restored, the newest first.
-    pub fn snapshots_for(&self, time: i64) -> Vec<SnapshotName> {
-        let ranges = self.snapshot_ranges().into_iter().rev();
+    pub fn snapshots_for(&self, time: i64, inherited: Option<SnapshotName>) -> Vec<SnapshotName> {
+        let ranges = self.snapshot_ranges(inherited).into_iter().rev();
         ranges.filter(|(_, range)| range.contains(time)).map(|(snapshot, _)| snapshot).collect()
     }
 
@@ -97,8 +99,11 @@ impl ShardObjects {
 
     /// Returns the log entries that the storage has lost: those missing between the first snapshot and the last copied
     /// entry, and not covered by a gap record.
-    pub fn lost_entries(&self) -> Vec<Missing> {
-        let Some(mut reached) = self.snapshots.keys().next().map(|snapshot| snapshot.index) else { return Vec::new() };
+    pub fn lost_entries(&self, inherited: Option<SnapshotName>) -> Vec<Missing> {
+        let Some(mut reached) = inherited.as_ref().or(self.snapshots.keys().next()).map(|snapshot| snapshot.index)
+        else {
+            return Vec::new();
+        };
         let mut known: Vec<(u64, u64)> = self.stretches().iter().map(|log| (log.first, log.last)).collect();
         known.extend(self.gaps.iter().map(|gap| (gap.first, gap.last)));
         known.extend(self.progress.map(|progress| (progress.last.saturating_add(1), progress.last)));
@@ -114,12 +119,12 @@ impl ShardObjects {
     }
 }
 
-fn merge(mut ranges: Vec<TimeRange>) -> Vec<TimeRange> {
+pub(super) fn merge(mut ranges: Vec<TimeRange>) -> Vec<TimeRange> {
     ranges.sort_unstable();
     let mut merged: Vec<TimeRange> = Vec::new();
     for range in ranges {
         match merged.last_mut() {
-            Some(last) if range.from <= last.until => last.until = last.until.max(range.until),
+            Some(last) if range.from <= last.until.saturating_add(1) => last.until = last.until.max(range.until),
             _ => merged.push(range),
         }
     }
@@ -138,14 +143,14 @@ mod tests {
     use crate::objects::Progress;
 
     fn ranges(objects: &ShardObjects) -> Vec<(i64, i64)> {
-        objects.ranges().iter().map(|range| (range.from, range.until)).collect()
+        objects.ranges(None).iter().map(|range| (range.from, range.until)).collect()
     }
 
     #[test]
     fn a_snapshot_and_its_log_restore_any_time_between() {
         let shard = ShardObjects::example(&[(10, 100), (22, 160)], &[(11, 20, 150), (21, 25, 170)]);
         assert_eq!(ranges(&shard), [(100, 170)]);
-        let indexes = |time| shard.snapshots_for(time).iter().map(|snapshot| snapshot.index).collect::<Vec<_>>();
+        let indexes = |time| shard.snapshots_for(time, None).iter().map(|snapshot| snapshot.index).collect::<Vec<_>>();
         assert_eq!([99, 100, 170, 171].map(indexes), [vec![], vec![10], vec![22, 10], vec![]]);
         assert_eq!(ranges(&ShardObjects::example(&[(10, 100)], &[])), []);
     }
@@ -157,25 +162,28 @@ mod tests {
         damaged.snapshots.values_mut().for_each(|manifest| *manifest = None);
         cut.files.values_mut().for_each(|size| *size = 0);
         lost.files.clear();
-        assert!([damaged, cut, lost].iter().all(|shard| shard.ranges().is_empty()));
+        assert!([damaged, cut, lost].iter().all(|shard| shard.ranges(None).is_empty()));
     }
 
     #[test]
     fn a_log_gap_is_not_restorable_and_is_a_loss_unless_recorded() {
         let mut shard = ShardObjects::example(&[(10, 100), (40, 300)], &[(1, 2, 50), (5, 20, 150), (41, 50, 350)]);
         assert_eq!(ranges(&shard), [(100, 150), (300, 350)]);
-        assert_eq!(shard.lost_entries(), [Missing { first: 21, last: 40 }]);
+        assert_eq!(shard.lost_entries(None), [Missing { first: 21, last: 40 }]);
         shard.gaps.push(Missing { first: 26, last: 40 });
-        assert_eq!(shard.lost_entries(), [Missing { first: 21, last: 25 }]);
+        assert_eq!(shard.lost_entries(None), [Missing { first: 21, last: 25 }]);
     }
 
     #[test]
     fn the_time_of_an_idle_shard_advances_only_if_its_log_is_complete() {
         let mut shard = ShardObjects::example(&[(10, 100)], &[(11, 20, 150)]);
-        shard.progress = Some(Progress { last: 20, until: 900 });
-        assert_eq!((ranges(&shard), shard.lost_entries()), (vec![(100, 900)], vec![]));
-        shard.progress = Some(Progress { last: 23, until: 900 });
-        assert_eq!((ranges(&shard), shard.lost_entries()), (vec![(100, 150)], vec![Missing { first: 21, last: 23 }]));
+        shard.progress = Some(Progress { last: 20, until: 900, has_ended: false });
+        assert_eq!((ranges(&shard), shard.lost_entries(None)), (vec![(100, 900)], vec![]));
+        shard.progress = Some(Progress { last: 23, until: 900, has_ended: false });
+        assert_eq!(
+            (ranges(&shard), shard.lost_entries(None)),
+            (vec![(100, 150)], vec![Missing { first: 21, last: 23 }])
+        );
     }
 
     #[test]

@@ -4,6 +4,7 @@ use anyhow::Context;
 use everstep_base::blocking;
 use everstep_base::rate_limit::Pacer;
 use everstep_raft::Rebuild;
+use futures::future::BoxFuture;
 use futures::{stream, StreamExt, TryStreamExt};
 
 use super::checks::{read_file, read_segment};
@@ -13,12 +14,38 @@ use super::{Storage, StoredCluster};
 /// Number of log segments, about 16 MiB each, that a restore reads ahead.
 const SEGMENTS_AHEAD: usize = 4;
 
-/// Installs a snapshot and applies the log up to `moment`. Stops at the first damaged object and returns its path.
-pub(super) async fn rebuild(
+/// A damaged object: its shard and its path.
+pub(super) type Damaged = (usize, String);
+
+/// Installs a snapshot and applies the log up to `moment`. Stops at the first damaged object.
+pub(super) fn rebuild<'r>(
+    storage: &'r Storage,
+    cluster: &'r StoredCluster,
+    (shard, snapshot): (usize, SnapshotName),
+    moment: i64,
+    replica: &'r mut Rebuild,
+) -> BoxFuture<'r, anyhow::Result<Option<Damaged>>> {
+    Box::pin(async move {
+        if let Some(parent) = cluster.parent_snapshot(shard).filter(|_| Some(snapshot) == cluster.inherited(shard)) {
+            if let Some(damaged) = rebuild(storage, cluster, parent, i64::MAX, replica).await? {
+                return Ok(Some(damaged));
+            }
+            blocking::in_place(|| {
+                replica.change_rows(|store| {
+                    store.become_child(shard as u32, None).and_then(|()| store.delete_foreign_rows())
+                })
+            })?;
+        } else if let Some(path) = install(storage, cluster, (shard, snapshot), replica).await? {
+            return Ok(Some((shard, path)));
+        }
+        Ok(replay(storage, cluster, (shard, snapshot), moment, replica).await?.map(|path| (shard, path)))
+    })
+}
+
+async fn install(
     storage: &Storage,
     cluster: &StoredCluster,
     (shard, snapshot): (usize, SnapshotName),
-    moment: i64,
     replica: &mut Rebuild,
 ) -> anyhow::Result<Option<String>> {
     let (folder, objects) = (&cluster.folder(shard), &cluster.shards[shard]);
@@ -39,6 +66,17 @@ pub(super) async fn rebuild(
         written?;
     }
     blocking::in_place(|| replica.install(&receiver.finish()?))?;
+    Ok(None)
+}
+
+async fn replay(
+    storage: &Storage,
+    cluster: &StoredCluster,
+    (shard, snapshot): (usize, SnapshotName),
+    moment: i64,
+    replica: &mut Rebuild,
+) -> anyhow::Result<Option<String>> {
+    let (folder, objects) = (&cluster.folder(shard), &cluster.shards[shard]);
     let read = |segment| async move { anyhow::Ok((segment, read_segment(storage, folder, segment).await?)) };
     let mut segments = stream::iter(objects.log_after(snapshot.index)).map(read).buffered(SEGMENTS_AHEAD);
     while let Some((segment, entries)) = segments.try_next().await? {

@@ -3,6 +3,7 @@
 //! A damaged object is deleted from the storage. Commands that only list object names then see the loss too, instead of
 //! counting the object as restorable.
 
+use super::objects::Description;
 use bytes::Bytes;
 
 use super::checks::read_segment;
@@ -16,24 +17,30 @@ impl Copies {
     /// listing can take minutes.
     pub(super) async fn list_again(&self) -> anyhow::Result<()> {
         let _listing = self.listing.lock().await;
-        let (uuid, description) = (&self.source.uuid, self.description());
+        let (uuid, description) = (&self.source.uuid, self.source.description());
         self.known().unlisted = Some(Vec::new());
         let listed = async {
             match StoredCluster::read(&self.storage, uuid).await? {
                 stored if !stored.shards.is_empty() => anyhow::Ok((stored.records_gaps, stored)),
-                _ => Ok((false, StoredCluster::read_as(&self.storage, uuid, description.clone()).await?)),
+                _ => Ok((false, StoredCluster::read_as(&self.storage, uuid, description).await?)),
             }
         };
-        let (is_described, listed) = listed.await.inspect_err(|_| self.known().unlisted = None)?;
+        let (mut is_described, listed) = listed.await.inspect_err(|_| self.known().unlisted = None)?;
         let mut logs = self.logs.lock().await;
         let stored = {
             let mut known = self.known();
-            known.stored = listed;
+            let before = std::mem::replace(&mut known.stored, listed);
+            // A round may have recorded a split during the listing.
+            if before.splits.len() > known.stored.splits.len() {
+                (known.stored.splits, is_described) = (before.splits, false);
+            }
+            let shards = known.stored.shards.len();
+            known.grow(shards, &mut logs);
             known.unlisted.take().into_iter().flatten().for_each(|change| known.note(change));
             known.stored.clone()
         };
         for (shard, objects) in stored.shards.iter().enumerate() {
-            for entries in objects.lost_entries().iter().filter(|entries| stored.was_purged(objects, entries)) {
+            for entries in stored.lost_entries(shard).iter().filter(|entries| stored.was_purged(objects, entries)) {
                 self.write(shard, &entries.path(), Bytes::new()).await?;
             }
             let last = objects.stretches().last().map_or(0, |log| log.last);
@@ -43,7 +50,7 @@ impl Copies {
             }
         }
         if !is_described {
-            self.storage.write(&format!("{uuid}/{CLUSTER}"), serde_json::to_vec(&description)?.into()).await?;
+            self.describe(&Description { splits: stored.splits, ..self.source.description() }).await?;
             self.known().stored.records_gaps = true;
         }
         Ok(())
@@ -76,7 +83,7 @@ impl Copies {
                 self.delete(shard, &segment.path()).await?;
             }
         }
-        let lost = self.known().stored.shards[shard].lost_entries();
+        let lost = self.known().stored.lost_entries(shard);
         for entries in lost {
             tracing::error!(
                 shard,
@@ -90,8 +97,9 @@ impl Copies {
     }
 
     fn newest_log(&self, shard: usize) -> Vec<LogName> {
-        let objects = &self.known().stored.shards[shard];
-        let snapshot = objects.complete_snapshots().next_back().map_or(u64::MAX, |(snapshot, _)| snapshot.index);
+        let stored = &self.known().stored;
+        let (objects, snapshot) =
+            (&stored.shards[shard], stored.newest_snapshot(shard).map_or(u64::MAX, |snapshot| snapshot.index));
         objects.log.keys().filter(|segment| segment.last > snapshot).copied().collect()
     }
 

@@ -32,6 +32,8 @@ pub struct RestoreOptions<'o> {
     pub frozen: bool,
     /// Makes the restored cluster a standby, which goes on to follow the backup.
     pub standby: bool,
+    /// Restores only the system shard. The configured nodes rebuild their shares of the others when they start.
+    pub spread: bool,
 }
 
 /// Result of a restore.
@@ -73,23 +75,14 @@ pub async fn restore(storage: &Storage, options: RestoreOptions<'_>, config: &Co
     }
     let directory = blocking::in_place(|| RestoringDirectory::create(&config.data_dir))?;
     let node = blocking::in_place(|| StoppedNode::open(&directory.path(), config.node_id, StorageConfig::default()))?;
-    for shard in 0..cluster.shards.len() {
-        let mut replica = blocking::in_place(|| node.rebuild(u32::try_from(shard)?).map_err(anyhow::Error::from))?;
-        loop {
-            let Some(&snapshot) = cluster.shards[shard].snapshots_for(moment).first() else {
-                return Err(cannot_restore(&cluster, &format!(" to {}", format_time(moment)), &damaged));
-            };
-            let rebuilt = rebuild(storage, &cluster, (shard, snapshot), moment, &mut replica).await;
-            let Some(path) = rebuilt.with_context(|| format!("shard {shard}"))? else { break };
-            cluster.shards[shard].remove(&path);
-            damaged.push(Problem::Damaged { shard, path });
-        }
-        let role = match options.standby {
-            true => Some(begin_standby(storage, &cluster, shard, &replica, moment)?),
-            false => unseal(&replica)?,
-        };
-        for kind in role.into_iter().chain((shard == 0).then(|| new_cluster(config, &uuid, options.frozen))) {
-            blocking::in_place(|| replica.apply_last(command(kind, moment)))?;
+    let layout = layout(storage, &cluster, moment, options, config)?;
+    for shard in cluster.shards_at(moment).into_iter().filter(|shard| *shard == 0 || !options.spread) {
+        let mut replica =
+            restore_shard(storage, &mut cluster, (shard, moment), options.standby, &node, &mut damaged).await?;
+        if shard == 0 {
+            blocking::in_place(|| {
+                replica.apply_last(command(new_cluster(config, &uuid, options.frozen, &layout), moment))
+            })?;
         }
         blocking::in_place(|| replica.finish())?;
     }
@@ -103,6 +96,66 @@ pub async fn restore(storage: &Storage, options: RestoreOptions<'_>, config: &Co
         directory.finish()
     })?;
     Ok(Restored { moment, cluster_id: cluster.cluster_id, uuid: cluster.uuid, damaged, successor, recorded })
+}
+
+/// Rebuilds a shard as of a moment, for a new cluster. Damaged objects move from `cluster` to `damaged`.
+pub(super) async fn restore_shard(
+    storage: &Storage,
+    cluster: &mut StoredCluster,
+    (shard, moment): (usize, i64),
+    is_standby: bool,
+    node: &StoppedNode,
+    damaged: &mut Vec<Problem>,
+) -> anyhow::Result<Rebuild> {
+    let mut replica = blocking::in_place(|| node.rebuild(shard as u32))?;
+    loop {
+        let Some(&snapshot) = cluster.snapshots_for(shard, moment).first() else {
+            return Err(cannot_restore(cluster, &format!(" to {}", format_time(moment)), damaged));
+        };
+        let rebuilt = rebuild(storage, cluster, (shard, snapshot), moment, &mut replica).await;
+        let Some((shard, path)) = rebuilt.with_context(|| format!("shard {shard}"))? else { break };
+        cluster.shards[shard].remove(&path);
+        damaged.push(Problem::Damaged { shard, path });
+    }
+    // A retired shard would refuse the op that makes it a standby.
+    ensure!(
+        !tables::shard_row(&replica.rows())?.access.is_retired,
+        "shard {shard} was split at this very moment: choose a millisecond earlier, or try again"
+    );
+    let role = match is_standby {
+        true => Some(begin_standby(storage, cluster, shard, &replica, moment)?),
+        false => unseal(&replica)?,
+    };
+    blocking::in_place(|| role.into_iter().try_for_each(|kind| replica.apply_last(command(kind, moment))))?;
+    Ok(replica)
+}
+
+fn layout(
+    storage: &Storage,
+    cluster: &StoredCluster,
+    moment: i64,
+    options: RestoreOptions<'_>,
+    config: &Config,
+) -> anyhow::Result<op::Layout> {
+    let mut layout = op::Layout { splits: cluster.splits_until(moment).cloned().collect(), ..Default::default() };
+    if options.spread {
+        let nodes =
+            std::collections::BTreeSet::from_iter(config.peers.iter().map(|peer| peer.id).chain([config.node_id]));
+        layout.holders = cluster
+            .shards_at(moment)
+            .into_iter()
+            .skip(1)
+            .map(|shard| shard as u32)
+            .zip(nodes.iter().copied().cycle())
+            .collect();
+        layout.backup = Some(state::BackupMoment {
+            storage: storage.absolute_location()?,
+            uuid: cluster.uuid.clone(),
+            moment,
+            is_for_standby: options.standby,
+        });
+    }
+    Ok(layout)
 }
 
 /// Chooses the cluster to restore. A candidate is ruled out only if its backup is intact and does not span `moment`, so
@@ -179,7 +232,7 @@ fn cannot_restore(cluster: &StoredCluster, to: &str, damaged: &[Problem]) -> any
 }
 
 /// Returns the op that makes the restored rows a new cluster with the configured nodes.
-fn new_cluster(config: &Config, uuid: &str, frozen: bool) -> Kind {
+fn new_cluster(config: &Config, uuid: &str, frozen: bool, layout: &op::Layout) -> Kind {
     let others = config.peers.iter().filter(|peer| peer.id != config.node_id);
     let own = state::Node {
         node_id: config.node_id,
@@ -197,6 +250,7 @@ fn new_cluster(config: &Config, uuid: &str, frozen: bool) -> Kind {
         node_id: config.node_id,
         nodes: std::iter::once(own).chain(others).collect(),
         frozen,
+        layout: Some(layout.clone()),
     })
 }
 

@@ -10,6 +10,7 @@ use proto::everstep::backup::v1::{
 };
 use proto::everstep::peer::v1::{SnapshotFile, SnapshotManifest};
 use proto::Message;
+use statemachine::split::FIRST_INDEX;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
@@ -26,12 +27,13 @@ enum Failure {
 }
 
 impl Copies {
-    /// Returns whether the backup has a complete snapshot on which the shard's newest log entries can be replayed.
-    pub(super) fn has_base(&self, shard: usize) -> bool {
-        let objects = &self.known().stored.shards[shard];
-        let first = objects.stretches().last().map_or(0, |log| log.first);
-        let newest = objects.complete_snapshots().next_back().map(|(snapshot, _)| snapshot.index);
-        newest.is_some_and(|index| index.saturating_add(1) >= first)
+    /// Returns whether some shard has no complete snapshot on which its newest log entries can be replayed.
+    pub(super) fn lacks_a_base(&self) -> bool {
+        let stored = &self.known().stored;
+        stored.live_shards().into_iter().any(|shard| {
+            let first = stored.shards[shard].stretches().last().map_or(0, |log| log.first);
+            stored.newest_snapshot(shard).is_none_or(|snapshot| snapshot.index.saturating_add(1) < first)
+        })
     }
 
     /// Copies a snapshot, unless the storage has one that includes every change.
@@ -42,7 +44,10 @@ impl Copies {
             let before_log = objects.stretches().last().map(|log| log.first.saturating_sub(1));
             let before_log = before_log.or(objects.progress.map(|progress| progress.last)).unwrap_or_default();
             let newest = objects.complete_snapshots().next_back().map(|(snapshot, _)| snapshot.index);
-            (before_log.max(known.changed[shard]), newest)
+            (
+                before_log.max(known.changed[shard]).max(known.stored.origin_of(shard).map_or(0, |_| FIRST_INDEX + 1)),
+                newest,
+            )
         };
         if newest >= Some(at_least) {
             return Ok(());

@@ -5,9 +5,11 @@ use std::collections::BTreeMap;
 use std::future::Future;
 use std::time::Duration;
 
+use super::objects::{Description, FORMAT};
 use anyhow::{anyhow, bail, ensure, Context};
 use everstep_base::tls::{self, Connector};
 use everstep_cluster::failover;
+use everstep_cluster::splits;
 use everstep_raft::Origin;
 use parking_lot::{Mutex, MutexGuard};
 use proto::everstep::admin::v1::admin_client::AdminClient;
@@ -104,24 +106,42 @@ impl Source {
 }
 
 impl SourceCluster {
-    pub(super) fn cluster_id(&self) -> String {
-        self.seen().status.cluster_id.clone()
+    /// Returns the contents of `cluster.json` as this version writes it.
+    pub(super) fn description(&self) -> Description {
+        let status = &self.seen().status;
+        Description {
+            format: if status.splits.is_empty() { 1 } else { FORMAT },
+            cluster_id: status.cluster_id.clone(),
+            data_shards: splits::first_shards(status),
+            records_gaps: true,
+            splits: status.splits.clone(),
+        }
     }
 
-    /// Returns the number of the last shard. The system shard is 0.
-    pub(super) fn data_shards(&self) -> u32 {
-        self.seen().status.shards.iter().map(|shard| shard.shard).max().unwrap_or_default()
+    /// Returns whether the cluster still has a shard that it has split.
+    pub(super) fn has_retired(&self, shard: usize) -> bool {
+        self.seen().status.retired_shards.iter().any(|retired| retired.shard as usize == shard)
+    }
+
+    pub(super) fn is_splitting(&self) -> bool {
+        let status = &self.seen().status;
+        status.planned_split.is_some() || !status.retired_shards.is_empty()
+    }
+
+    pub(super) async fn refresh_if_old(&self) -> anyhow::Result<()> {
+        if self.seen().at.elapsed() >= STATUS_AGE_MAX {
+            self.refresh().await?;
+        }
+        Ok(())
     }
 
     /// Returns the replicas from which a shard can be copied, in order of preference. The order stays the same until a
     /// replica fails: each replica has different RocksDB files, so switching would upload a full snapshot instead of
     /// only the new files.
     pub(super) async fn replicas(&self, shard: usize) -> anyhow::Result<Vec<Replica>> {
-        if self.seen().at.elapsed() >= STATUS_AGE_MAX {
-            self.refresh().await?;
-        }
+        self.refresh_if_old().await?;
         let (seen, shard) = (self.seen(), u32::try_from(shard)?);
-        let status = seen.status.shards.iter().find(|status| status.shard == shard);
+        let status = seen.status.shards.iter().chain(&seen.status.retired_shards).find(|status| status.shard == shard);
         let mut nodes = status.map(nodes_to_copy).unwrap_or_default();
         ensure!(!nodes.is_empty(), "no node that is up has an up-to-date replica");
         nodes.sort_by_key(|node| seen.failures.get(&(shard, *node)));
@@ -153,7 +173,7 @@ impl SourceCluster {
         format!("node {node}: {error:#}")
     }
 
-    async fn refresh(&self) -> anyhow::Result<()> {
+    pub(super) async fn refresh(&self) -> anyhow::Result<()> {
         let known: Vec<String> = self.seen().status.nodes.iter().map(|node| node.peer_address.clone()).collect();
         let (uuid, status) = self.source.ask_any(&[&self.source.addresses[..], &known].concat()).await?;
         ensure!(uuid == self.uuid, "another cluster answers at its address");
@@ -176,7 +196,7 @@ impl Replica {
 /// Returns the nodes with an up-to-date replica: voters first, by id.
 fn nodes_to_copy(status: &ShardStatus) -> Vec<u64> {
     let mut usable: Vec<_> = status.replicas.iter().filter(|replica| replica.up && replica.lag < LAG_MAX).collect();
-    usable.sort_by_key(|replica| (replica.learner, replica.node_id));
+    usable.sort_by_key(|replica| (replica.learner, replica.applied == 0, replica.node_id));
     usable.iter().map(|replica| replica.node_id).collect()
 }
 

@@ -84,6 +84,8 @@ fn forget_pruned(cluster: &mut StoredCluster, now: &StoredCluster) {
 /// Result of restoring one shard into a scratch folder.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rehearsal {
+    pub shard: usize,
+
     /// The last entry that was applied.
     pub index: u64,
     /// SHA-256 of all rows, as `everstep cluster scrub` compares it.
@@ -98,9 +100,9 @@ pub struct Rehearsal {
 pub async fn rehearse(storage: &Storage, cluster: &StoredCluster, scratch: &Path) -> anyhow::Result<Vec<Rehearsal>> {
     let moment = cluster.latest().context("nothing can be restored")?;
     let mut rehearsals = Vec::new();
-    for (shard, objects) in cluster.shards.iter().enumerate() {
+    for shard in cluster.shards_at(moment) {
         let mut results = Vec::new();
-        for snapshot in objects.snapshots_for(moment).into_iter().take(2) {
+        for snapshot in cluster.snapshots_for(shard, moment).into_iter().take(2) {
             let restored = digest_at(storage, cluster, (shard, snapshot), moment, scratch).await;
             results.push(restored.with_context(|| format!("cannot restore {shard}/{}", snapshot.path()))?);
         }
@@ -112,7 +114,7 @@ pub async fn rehearse(storage: &Storage, cluster: &StoredCluster, scratch: &Path
             other.as_ref().is_none_or(|(_, other)| *other == digest),
             "shard {shard}: its two newest snapshots give different rows at entry {index}; run `everstep cluster scrub`"
         );
-        rehearsals.push(Rehearsal { index, digest, is_compared: other.is_some() });
+        rehearsals.push(Rehearsal { shard, index, digest, is_compared: other.is_some() });
     }
     Ok(rehearsals)
 }
@@ -127,7 +129,7 @@ async fn digest_at(
     let folder = tempfile::Builder::new().prefix("everstep-verify-").tempdir_in(scratch)?;
     let node = blocking::in_place(|| StoppedNode::open(folder.path(), 1, StorageConfig::default()))?;
     let mut replica = blocking::in_place(|| node.rebuild(u32::try_from(shard)?).map_err(anyhow::Error::from))?;
-    if let Some(path) = rebuild(storage, cluster, (shard, snapshot), moment, &mut replica).await? {
+    if let Some((shard, path)) = rebuild(storage, cluster, (shard, snapshot), moment, &mut replica).await? {
         bail!("{}", Problem::Damaged { shard, path });
     }
     blocking::in_place(|| {

@@ -52,6 +52,8 @@ pub enum Safeguard {
     PatientFencing,
     FullPromotion,
     RestoreRecord,
+    Tombstones,
+    SingleFounding,
 }
 
 pub fn install(simulator: &'static dyn Simulator) {

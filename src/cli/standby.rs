@@ -63,6 +63,10 @@ struct Create {
     /// Configuration file of the standby's first node.
     #[arg(long, short = 'c', value_name = "FILE")]
     config: PathBuf,
+    /// Divide the data among all nodes in `peers`, for a cluster that one node cannot hold. Each node reads its share from the
+    /// storage when it starts.
+    #[arg(long)]
+    spread: bool,
 }
 
 #[derive(clap::Args)]
@@ -111,14 +115,22 @@ pub(super) async fn run(Args { command, output }: Args) -> anyhow::Result<ExitCo
 impl Create {
     async fn run(self, storage: &Storage, output: Output) -> anyhow::Result<()> {
         let config = Config::load(&self.config)?;
-        let options = RestoreOptions { cluster: self.stored.cluster.as_deref(), standby: true, ..Default::default() };
+        let options = RestoreOptions {
+            cluster: self.stored.cluster.as_deref(),
+            standby: true,
+            spread: self.spread,
+            ..Default::default()
+        };
         let restored = backup::restore(storage, options, &config).await;
         let restored = restored.with_context(|| format!("cannot create a standby in {}", config.data_dir.display()))?;
         restored.damaged.iter().for_each(|problem| eprintln!("{problem}; it was not needed"));
         let (name, uuid, moment) = (&restored.cluster_id, &restored.uuid, format_time(restored.moment));
         let mut text = format!("The standby has `{name}` ({uuid}) as of {moment}\nStart node {}.", config.node_id);
-        if config.peers.iter().any(|peer| peer.id != config.node_id) {
+        if !self.spread && config.peers.iter().any(|peer| peer.id != config.node_id) {
             text += " Once it is up, start the others with empty data directories.";
+        }
+        if self.spread {
+            text += crate::backup::SPREAD;
         }
         output.print(&(text + "\n"), &json!({ "primary": { "cluster_id": name, "uuid": uuid }, "moment": moment }))
     }

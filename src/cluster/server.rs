@@ -24,7 +24,7 @@ use crate::{Alarms, Directory, Draining, NodeMetadata, Router, RouterOptions, SY
 pub struct Server {
     pub router: Arc<Router>,
     pub directory: Arc<Directory>,
-    pub(crate) groups: Arc<Groups>,
+    pub groups: Arc<Groups>,
     pub(crate) tasks: Tasks,
     pub(crate) metadata: NodeMetadata,
     pub(crate) draining: Draining,

@@ -109,7 +109,7 @@ impl Cluster for ClusterService {
         &self,
         request: Request<peer::WatchRunRequest>,
     ) -> Result<Response<BoxStream<'static, Result<peer::WatchRunResponse, Status>>>, Status> {
-        let notices = self.server.directory.notices(&request.get_ref().run_id);
+        let notices = self.server.directory.notices(request.into_inner());
         Ok(Response::new(notices.map(|()| Ok(peer::WatchRunResponse {})).boxed()))
     }
 

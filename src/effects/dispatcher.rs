@@ -150,6 +150,9 @@ fn queue_and_config(row: state::QueueConfig) -> Option<(QueueKey, TaskQueueConfi
 
 impl EffectSink for EffectDispatcher {
     fn applied(&self, shard: u32, _is_leader: bool, effects: Vec<Effect>) {
+        if effects.contains(&Effect::ClusterChanged) && self.parts.directory.is_retired(shard) {
+            self.leadership(shard, None);
+        }
         let leaders = self.shard_leaders.lock();
         let leader = leaders.get(&shard);
         for effect in effects {
@@ -165,7 +168,8 @@ impl EffectSink for EffectDispatcher {
         let mut leaders = self.shard_leaders.lock();
         // Dropping the previous term's handle stops its background tasks.
         let before = leaders.remove(&shard);
-        match term {
+        // The work of a split shard has gone to its children.
+        match term.filter(|_| !self.parts.directory.is_retired(shard)) {
             Some(term) => {
                 tracing::debug!(shard, term, "this node leads the shard; starting its background tasks");
                 metrics::counter!("everstep_effects_recoveries").increment(1);

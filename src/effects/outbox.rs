@@ -18,6 +18,7 @@ use everstep_cluster::{Router, Target};
 use futures::future::{BoxFuture, FutureExt};
 use futures::stream::{FuturesUnordered, StreamExt};
 use statemachine::op::{answer, deliver::Later, op, AckOutbox, Deliver, Op};
+use statemachine::split;
 use statemachine::{state, tables, Fault, Rule};
 use tokio::sync::Notify;
 use tokio::time::{interval, sleep, Instant, MissedTickBehavior};
@@ -186,7 +187,10 @@ async fn deliver_messages(
 fn delivery(shard: u32, router: &Router, ids: &[u64]) -> Result<(usize, Option<Deliver>), Fault> {
     let Some(rows) = router.directory.local(shard) else { return Ok((ids.len(), None)) };
     let (mut messages, mut count, mut bytes) = (VecDeque::new(), 0, 0);
-    for &id in ids {
+    let lineage = tables::lineage(&rows)?;
+    let sender = |id: &u64| split::sender_of(&lineage, shard, *id);
+    let from_shard = ids.first().map_or(shard, sender);
+    for &id in ids.iter().take_while(|id| sender(id) == from_shard) {
         if let Some(row) = tables::outbox(&rows, id)? {
             bytes += row.op.len();
             if bytes > BATCH_BYTES_MAX && !messages.is_empty() {
@@ -198,7 +202,7 @@ fn delivery(shard: u32, router: &Router, ids: &[u64]) -> Result<(usize, Option<D
     }
     let Some(Later { id, op }) = messages.pop_front() else { return Ok((count, None)) };
     let (floor, sent) = (tables::outbox_floor(&rows)?, tables::shard_time(&rows)?);
-    Ok((count, Some(Deliver { from_shard: shard, id, floor, op, sent, later: messages.into() })))
+    Ok((count, Some(Deliver { from_shard, id, floor, op, sent, later: messages.into() })))
 }
 
 /// Deletes delivered messages from the outbox, and returns the ids that could not be deleted. First waits for this

@@ -155,7 +155,7 @@ impl Drop for Ticket {
 
 /// Returns whether the run has a pending workflow task, according to the local replica.
 fn task_outstanding(directory: &Directory, shard: u32, run: &RunRef) -> bool {
-    let Some(rows) = directory.local(shard) else { return false };
+    let Some(rows) = directory.local(shard).filter(|_| !directory.is_retired(shard)) else { return false };
     let Some(key) = RunKey::new(&run.namespace_id, &run.workflow_id, &run.run_id) else { return false };
     match tables::run(&rows, key) {
         Ok(row) => row.is_some_and(|row| row.task.is_some()),

@@ -21,16 +21,26 @@ impl QueueHomes {
 
     /// Tells matching about every change of a shard's leader from now on. Must be called after the shards were started.
     pub fn follow(&self, tasks: &Tasks, matching: &Matching) {
-        for shard in self.directory.data_shards() {
-            let mut leadership = self.directory.leadership(shard);
-            matching.homes_moved(shard);
-            let matching = matching.clone();
-            tasks.spawn("homes of queues", async move {
-                while leadership.changed().await.is_ok() {
-                    matching.homes_moved(shard);
-                }
-            });
-        }
+        let (directory, spawner, told, mut followed) =
+            (self.directory.clone(), tasks.clone(), matching.clone(), BTreeSet::new());
+        let mut changed = directory.row_versions.watch_cluster();
+        let mut follow_new_shards = move || {
+            for shard in directory.data_shards().into_iter().filter(|shard| followed.insert(*shard)) {
+                let (mut leadership, matching) = (directory.leadership(shard), told.clone());
+                matching.homes_moved(shard);
+                spawner.spawn("homes of queues", async move {
+                    while leadership.changed().await.is_ok() {
+                        matching.homes_moved(shard);
+                    }
+                });
+            }
+        };
+        follow_new_shards();
+        tasks.spawn("homes after splits", async move {
+            while changed.changed().await.is_ok() {
+                follow_new_shards();
+            }
+        });
         let (directory, after_switch) = (self.directory.clone(), matching.clone());
         if !directory.format().has(Rule::SlotRanges) {
             tasks.spawn("homes after the format switch", async move {

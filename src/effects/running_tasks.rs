@@ -35,5 +35,5 @@ fn fill_in(count: &mut Count, running: Running) {
     let still_ready = BTreeSet::from_iter(running.still_ready);
     let started = (0..).zip(std::mem::take(&mut count.dispatched)).filter(|(at, _)| !still_ready.contains(at));
     count.dispatched = started.map(|(_, task)| task).collect();
-    count.running = Some(running.tasks);
+    count.running = Some(running.tasks.cast_signed().max(0).cast_unsigned());
 }

@@ -10,6 +10,7 @@ use everstep_cluster::{now, Router, Target, SYSTEM_SHARD};
 use proto::everstep::migration::v1::{self as migration, Wake};
 use statemachine::op::{answer, op, ChangeRetention, DropNamespace, EndSweep, NamespaceMetadata, Op};
 use statemachine::state::{Namespace, Sweep};
+use statemachine::system::sweep::shards_left;
 use statemachine::tables;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout, Instant};
@@ -71,8 +72,7 @@ fn pending(router: &Router) -> Result<Vec<Namespace>, statemachine::Fault> {
 /// Sweeps all shards. Returns whether the sweep is complete.
 async fn sweep_namespace(router: &Arc<Router>, row: &Namespace) -> bool {
     let Some(sweep) = &row.sweep else { return true };
-    let left: Vec<u32> =
-        router.directory.data_shards().into_iter().filter(|shard| !sweep.shards_done.contains(shard)).collect();
+    let Some(left) = router.directory.cluster().map(|cluster| shards_left(&cluster, sweep)) else { return false };
     if sweep.wake.is_some() {
         // Runs that wake send messages to other shards, which refuse them until they know that the import is finished.
         for &shard in &left {
@@ -94,7 +94,8 @@ async fn sweep_namespace(router: &Arc<Router>, row: &Namespace) -> bool {
             return false;
         }
     }
-    true
+    // A shard may have been split meanwhile.
+    router.directory.cluster().is_some_and(|cluster| shards_left(&cluster, sweep) == left)
 }
 
 /// Applies the namespace change to one shard, page by page. Returns whether the shard is done.

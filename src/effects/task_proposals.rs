@@ -93,11 +93,11 @@ impl TaskProposer {
         let router = self.router.clone();
         self.tasks.spawn("give a started task back", async move {
             let until = Instant::now() + RETURN_TIMEOUT;
-            let op = Op { kind: Some(op::Kind::ReturnTask(ReturnTask { task: Some(task) })) };
+            let op = Op { kind: Some(op::Kind::ReturnTask(ReturnTask { task: Some(task.clone()) })) };
             // Repeating the op is safe: it names the task attempt that it returns.
-            while let Err(error) = router.propose(Target::Shard(shard), &op, Instant::now() + PROPOSE_TIMEOUT).await {
+            while let Err(error) = router.propose(Target::of_task(&task), &op, Instant::now() + PROPOSE_TIMEOUT).await {
                 if Instant::now() > until {
-                    tracing::warn!(%error, "cannot return a task whose poller left; it will time out");
+                    tracing::warn!(shard, %error, "cannot return a task whose poller left; it will time out");
                     return;
                 }
                 sleep(RETRY_DELAY).await;

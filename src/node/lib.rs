@@ -167,6 +167,7 @@ impl Node {
         let api =
             tokio::spawn(served.unwrap_or_else(move |error| tasks.fail(format!("the API server ended: {error}"))));
 
+        backend.tasks.spawn("shards from the backup", backup::rebuild_own_shards(backend.server.clone()));
         let start = bootstrap(&backend.server, &plan)
             .and_then(|()| backend.back_up(&config, backup, certificates.connector.clone()).map(Ok));
         let started = tokio::select! {
@@ -249,12 +250,12 @@ fn open_backup(config: &Config) -> anyhow::Result<Option<Arc<Storage>>> {
     Ok(storage.context("backup.storage")?.map(Arc::new))
 }
 
-/// Warns if `data_shards` differs from the existing cluster's shard count, which is fixed when the cluster is created.
+/// Warns if `data_shards` differs from the existing cluster's first shard count.
 fn warn_about_data_shards(config: &Config, router: &Router) {
     let Some(cluster) = router.directory.cluster() else { return };
     let (wanted, kept) = (config.data_shards, cluster.data_shards);
     if wanted != kept && wanted != Config::default().data_shards {
-        tracing::warn!("data_shards = {wanted} is ignored: this cluster was created with {kept} data shards");
+        tracing::warn!("data_shards = {wanted} is ignored: this cluster was created with {kept} data shards; `everstep cluster shards` splits them");
     }
 }
 
@@ -437,6 +438,7 @@ fn raft_options(config: &Config, files: Files, identity: Arc<Identity>) -> RaftO
         storage: StorageConfig {
             disk_reserve_bytes: storage::reserve_on(&config.data_dir, config.storage.disk_reserve_bytes),
             table_files: files.tables,
+            log_tails: u64::from(config.data_shards) + 1,
             background_jobs: storage::background_jobs(std::thread::available_parallelism().map_or(1, usize::from)),
             ..config.storage.clone()
         },

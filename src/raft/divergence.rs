@@ -57,18 +57,18 @@ impl Groups {
         }
     }
 
+    /// Returns the last entry of a replica that its group must never lose.
+    pub fn last_acknowledged(&self, group: &Group) -> Option<LogId> {
+        let unconfirmed = self.keeps_unconfirmed.load(Ordering::Relaxed).then(|| group.unconfirmed()).flatten();
+        [unconfirmed, group.log.committed(), group.applied()].into_iter().flatten().max_by_key(|id| id.index)
+    }
+
     /// Checks entries of the log of the leader with this `vote`.
     fn check(&self, group: &Group, vote: &RaftVote, mut entries: impl Iterator<Item = LogId>) {
-        let applied = *group.applied.borrow();
-        let unconfirmed = self.keeps_unconfirmed.load(Ordering::Relaxed).then(|| group.unconfirmed()).flatten();
-        let Some(committed) =
-            [unconfirmed, group.log.committed(), applied].into_iter().flatten().max_by_key(|id| id.index)
-        else {
-            return;
-        };
+        let Some(committed) = self.last_acknowledged(group) else { return };
         // The vote is read last, because it only grows.
         if entries.any(|entry| exclude_each_other(entry, committed)) && is_binding(group, vote) {
-            let why = match unconfirmed == Some(committed) {
+            let why = match group.unconfirmed() == Some(committed) {
                 true => "which may have been acknowledged, and a voter has lost entries",
                 false => "which is committed here, so a voter has lost entries",
             };

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use super::removal::is_before_tombstone;
 use bytes::Bytes;
 use everstep_base::boxed;
 use everstep_base::quorum::has_quorum;
@@ -113,7 +114,7 @@ impl Group {
         &self.raft
     }
 
-    pub(super) fn store(&self) -> &Arc<StateStore> {
+    pub fn store(&self) -> &Arc<StateStore> {
         &self.store
     }
 
@@ -316,7 +317,28 @@ impl Group {
     }
 
     pub fn may_lead(&self) -> bool {
-        self.may_lead.load(Ordering::Relaxed)
+        self.may_lead.load(Ordering::Relaxed) && !is_before_tombstone(&self.log, self.log.bounds().1)
+    }
+
+    /// Starts an election without waiting for the timeout.
+    #[boxed]
+    pub async fn campaign(&self) {
+        if self.may_lead() {
+            // Fails only if the group has stopped.
+            self.raft.trigger().elect(true).await.ok();
+        }
+    }
+
+    pub(super) async fn stop(&self) {
+        if let Err(error) = self.raft.shutdown().await {
+            tracing::warn!(shard = self.shard, %error, "the Raft group did not stop cleanly");
+        }
+        self.failed_entries.close();
+    }
+
+    /// Returns the last entry whose rows can be read.
+    pub fn applied(&self) -> Option<LogId> {
+        *self.applied.borrow()
     }
 
     /// Returns the running hash at the entries at which other replicas are likely to know theirs.
@@ -426,7 +448,8 @@ impl Group {
     }
 
     /// Makes a snapshot, so that old log entries can be purged.
-    pub(super) async fn make_snapshot(&self) {
+    #[boxed]
+    pub async fn make_snapshot(&self) {
         let next = self.log.appended_bytes().saturating_add(bytes_until_snapshot(&self.config, self.node, self.shard));
         self.snapshot_due_at.store(next, Ordering::Relaxed);
         if let Err(fatal) = self.raft.trigger().snapshot().await {

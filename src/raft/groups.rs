@@ -42,7 +42,7 @@ pub struct Groups {
     identity: Arc<Identity>,
     config: RaftConfig,
     binary: Binary,
-    state_dir: PathBuf,
+    pub(super) state_dir: PathBuf,
     resources: Resources,
     log: Arc<LogStore>,
     sink: Arc<dyn EffectSink>,
@@ -51,8 +51,10 @@ pub struct Groups {
     groups: Mutex<BTreeMap<u32, Arc<Group>>>,
     /// State stores that `stored_rows` has opened for shards whose groups have not started yet.
     opened: Mutex<BTreeMap<u32, Arc<StateStore>>>,
+    /// State stores of stopped groups, until their last readers are gone.
+    pub(super) stopped: Mutex<BTreeMap<u32, Arc<StateStore>>>,
     /// Held while a group starts, so that no group starts twice.
-    starting: tokio::sync::Mutex<()>,
+    pub(super) starting: tokio::sync::Mutex<()>,
     /// Common start time of all groups' heartbeat timers, so that one wakeup serves them all.
     opened_at: tokio::time::Instant,
     log_hold: Mutex<LogHoldOptions>,
@@ -84,7 +86,12 @@ impl Groups {
         let log = run_blocking(move || LogStore::open(&log_dir, &shared)).await?;
         let stop = CancellationToken::new();
         let groups = Arc::new(Self {
-            peers: Peers::new(identity.clone(), peers, group::answer_timeout(&config)),
+            peers: Peers::new(
+                identity.clone(),
+                peers,
+                group::answer_timeout(&config),
+                config.snapshot_bytes_per_second,
+            ),
             identity,
             config,
             binary: options.binary,
@@ -95,6 +102,7 @@ impl Groups {
             sink,
             groups: Mutex::default(),
             opened: Mutex::default(),
+            stopped: Mutex::default(),
             starting: tokio::sync::Mutex::default(),
             opened_at: tokio::time::Instant::now(),
             log_hold: Mutex::default(),
@@ -243,11 +251,13 @@ impl Groups {
         network: &Factory,
         failed_entries: &Arc<FailedEntries>,
     ) -> Result<(RaftHandle, watch::Receiver<Option<LogId>>), OpenError> {
+        // Otherwise `heartbeats` starts the election timer, once the replica may lead.
+        let enable_tick = self.log.shard(context.shard)?.tombstone().is_none();
         let open = async |raft_log: Log| {
             let (applier, applied) = Applier::start(context.clone())?;
             let raft = RaftHandle::new(
                 self.identity.node,
-                Arc::new(openraft_config(&self.config)?),
+                Arc::new(openraft::Config { enable_tick, ..openraft_config(&self.config)? }),
                 network.clone(),
                 raft_log,
                 Machine::new(context.store.clone(), applier, captures.clone(), failed_entries.clone()),
@@ -269,6 +279,9 @@ impl Groups {
 
     /// Opens the shard's log and state store and makes them agree, before openraft sees them.
     async fn open_stores(&self, shard: u32) -> Result<Stores, OpenError> {
+        if self.directory(shard).is_being_dropped() {
+            self.drop_shard(shard).await?;
+        }
         let (log, directory, resources) =
             (self.log.clone(), self.state_dir.join(shard.to_string()), self.resources.clone());
         let (opened, binary) = (self.opened.lock().remove(&shard), self.binary.clone());
@@ -287,10 +300,13 @@ impl Groups {
         Ok(stores)
     }
 
-    /// Gives a new group its first voters. Does nothing if the group already has a log.
+    /// Gives a new group its first voters. Does nothing if the group has a log, or had one.
     #[boxed]
     pub async fn initialize(&self, shard: u32, voters: BTreeSet<u64>) -> Result<(), OpenError> {
         let group = self.group(shard).ok_or(OpenError::UnknownShard(shard))?;
+        if group.log.tombstone().is_some() {
+            return Ok(());
+        }
         let members: BTreeMap<u64, EmptyNode> = voters.into_iter().map(|node| (node, EmptyNode::default())).collect();
         match group.raft().initialize(members).await {
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
@@ -366,12 +382,10 @@ impl Groups {
     #[boxed]
     pub async fn shutdown(&self) {
         self.opened.lock().clear();
+        self.stopped.lock().clear();
         let groups = std::mem::take(&mut *self.lock());
         for group in groups.values() {
-            if let Err(error) = group.raft().shutdown().await {
-                tracing::warn!(shard = group.shard(), %error, "the Raft group did not stop cleanly");
-            }
-            group.failed_entries.close();
+            group.stop().await;
         }
         let log = self.log.clone();
         let closed = run_blocking(move || {
@@ -387,12 +401,12 @@ impl Groups {
         }
     }
 
-    fn lock(&self) -> parking_lot::MutexGuard<'_, BTreeMap<u32, Arc<Group>>> {
+    pub(super) fn lock(&self) -> parking_lot::MutexGuard<'_, BTreeMap<u32, Arc<Group>>> {
         self.groups.lock()
     }
 }
 
-async fn run_blocking<T: Send + 'static>(
+pub(super) async fn run_blocking<T: Send + 'static>(
     chunk: impl FnOnce() -> Result<T, StoreError> + Send + 'static,
 ) -> Result<T, StoreError> {
     match blocking::spawn(chunk).await {

@@ -6,6 +6,7 @@
 //! openraft never accepts such a tail. It accepts a gap, but without a snapshot that covers it, this node could not bring a lagging
 //! follower up to date until its next snapshot.
 
+use crate::storage::Vote;
 use std::sync::Arc;
 
 use crate::storage::{LogId, ShardLog, StateStore, StoreError};
@@ -20,6 +21,11 @@ pub fn repair(log: &Arc<ShardLog>, store: &StateStore) -> Result<(), StoreError>
             store.finish_checkpoint(store.begin_checkpoint()?)?;
         }
         return Ok(());
+    }
+    if log.bounds().1.is_none() && log.vote().is_none() {
+        // The store comes from a split or a backup. Elections must continue after its last term.
+        log.save_vote(Vote { term: applied.term, node: applied.leader, committed: false }, Box::new(|| {}))?;
+        return restart_after(applied, log, store);
     }
     tracing::warn!(
         shard = log.shard(),

@@ -67,7 +67,15 @@ impl Rebuild {
 
     /// Replaces the rows by those of a snapshot.
     pub fn install(&mut self, checkpoint: &Arc<Checkpoint>) -> Result<(), StoreError> {
-        self.store().install(checkpoint)?;
+        self.change_rows(|store| store.install(checkpoint))
+    }
+
+    /// Changes the rows by other means than log entries.
+    pub fn change_rows(
+        &mut self,
+        change: impl FnOnce(&StateStore) -> Result<(), StoreError>,
+    ) -> Result<(), StoreError> {
+        change(self.store())?;
         self.recent.clear();
         self.reached = tables::shard_row(&self.rows()).map_err(|fault| StoreError::corrupt("snapshot", fault))?;
         Ok(())

@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{mpsc, Arc};
 
+use super::types::RaftStoredMembership;
+use crate::storage::{Done, ReplicaDirectory, FIRST_ENTRY};
 use openraft::impls::EmptyNode;
 use openraft::EntryPayload;
 
@@ -45,9 +47,31 @@ impl StoppedNode {
         self.log.forget_divergence()
     }
 
+    pub fn directory(&self, shard: u32) -> ReplicaDirectory {
+        ReplicaDirectory::new(&self.state_dir, shard)
+    }
+
+    /// Returns whether the node has never had a replica of the shard.
+    pub fn is_new(&self, shard: u32) -> Result<bool, StoreError> {
+        Ok(super::removal::is_new(&self.directory(shard), &*self.log.shard(shard)?))
+    }
+
+    /// Returns the shards of which the node has any files.
+    pub fn shards(&self) -> BTreeSet<u32> {
+        ReplicaDirectory::list(&self.state_dir)
+    }
+
+    /// Deletes a replica that is not open. A later one supports no candidate whose log ends before `tombstone`.
+    pub fn drop_replica(&self, shard: u32, tombstone: LogId) -> Result<(), StoreError> {
+        let directory = self.directory(shard);
+        directory.begin_drop()?;
+        durably(|done| self.log.shard(shard)?.erase(tombstone, done))?;
+        directory.finish_drop()
+    }
+
     /// Opens the node's replica of a shard. `None` if the node has no data of it.
     pub fn replica(&self, shard: u32) -> Result<Option<Replica>, StoreError> {
-        if !self.state_dir.join(shard.to_string()).exists() {
+        if !self.directory(shard).path().exists() {
             return Ok(None);
         }
         let (log, store) = self.open_stores(shard)?;
@@ -56,7 +80,7 @@ impl StoppedNode {
     }
 
     pub(super) fn open_stores(&self, shard: u32) -> Result<(Arc<ShardLog>, StateStore), StoreError> {
-        let store = StateStore::open(&self.state_dir.join(shard.to_string()), &self.resources)?;
+        let store = StateStore::open(self.directory(shard).path(), &self.resources)?;
         Ok((self.log.shard(shard)?, store))
     }
 }
@@ -66,15 +90,18 @@ impl Replica {
         Self { node, log, store }
     }
 
+    pub fn store(&self) -> &StateStore {
+        &self.store
+    }
+
     /// Returns the rows as they are on disk; the log may have newer entries.
     pub fn rows(&self) -> ReadView {
         self.store.read_view()
     }
 
-    /// Returns the last log entry's index. Among several surviving nodes, the node with the highest index has lost the
-    /// least.
-    pub fn last(&self) -> Option<u64> {
-        self.log.bounds().1.map(|last| last.index)
+    /// Returns the last log entry. Among several surviving replicas, the one with the highest has lost the least.
+    pub fn last(&self) -> Option<LogId> {
+        self.log.bounds().1
     }
 
     /// Makes this node the only voter and appends `then`, which is applied after the next start. Returns once both are on disk.
@@ -89,16 +116,31 @@ impl Replica {
             codec::entry_to_store(RaftEntry { log_id, payload })
         });
         self.log.save_vote(Vote { term, node: self.node, committed: true }, Box::new(|| {}))?;
-        let (done, durable) = mpsc::channel();
-        let done = move || {
-            done.send(()).ok();
-        };
-        self.log.append(entries.collect(), Box::new(done))?;
-        durable.recv().map_err(|_| StoreError::Stopped)
+        durably(|done| self.log.append(entries.collect(), done))
     }
 }
 
 pub(super) fn only_voter(node: u64) -> Result<RaftMembership, StoreError> {
-    let nodes = BTreeMap::from([(node, EmptyNode::default())]);
-    RaftMembership::new(vec![BTreeSet::from([node])], nodes).map_err(|error| StoreError::corrupt("membership", error))
+    membership(&[node])
+}
+
+fn membership(voters: &[u64]) -> Result<RaftMembership, StoreError> {
+    let nodes = BTreeMap::from_iter(voters.iter().map(|&node| (node, EmptyNode::default())));
+    RaftMembership::new(vec![BTreeSet::from_iter(voters.iter().copied())], nodes)
+        .map_err(|error| StoreError::corrupt("membership", error))
+}
+
+/// Encodes the membership with which the child of a split begins.
+pub fn first_membership(voters: &[u64]) -> Result<bytes::Bytes, StoreError> {
+    let stored = RaftStoredMembership::new(Some(codec::log_id_from_store(FIRST_ENTRY)), membership(voters)?);
+    Ok(codec::stored_membership_to_bytes(&stored))
+}
+
+/// Waits until a write of the log is on disk.
+fn durably(write: impl FnOnce(Done) -> Result<(), StoreError>) -> Result<(), StoreError> {
+    let (done, durable) = mpsc::channel();
+    write(Box::new(move || {
+        done.send(()).ok();
+    }))?;
+    durable.recv().map_err(|_| StoreError::Stopped)
 }

@@ -18,7 +18,9 @@ async fn a_sole_surviving_node_leads_with_all_its_data() {
     let stopped =
         StoppedNode::open(&cluster.data.path().join("2"), 2, StorageConfig::default()).expect("it does not run");
     let replica = stopped.replica(SHARD).expect("readable").expect("it is there");
-    assert!(replica.last() >= Some(last) && stopped.replica(SHARD + 1).expect("readable").is_none());
+    assert!(
+        replica.last().map(|last| last.index) >= Some(last) && stopped.replica(SHARD + 1).expect("readable").is_none()
+    );
     replica.make_only_voter(Some(Command::new(proposal("recovered"), Format::V1))).expect("written");
     drop((replica, stopped));
 

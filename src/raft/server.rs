@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, Weak};
 
+use super::removal::is_before_tombstone;
 use futures::StreamExt;
 use openraft::raft::{
     AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderError, TransferLeaderRequest,
@@ -266,6 +267,14 @@ async fn answer(groups: &Groups, request: peer::ControlRequest) -> Result<contro
             let result = heartbeat(groups, &group, request).await?;
             Ok(control_reply::Kind::Heartbeat(result_to_peer(result, groups.disk())))
         }
+        Some(control_request::Kind::Vote(request) | control_request::Kind::PreVote(request))
+            if is_before_tombstone(
+                &group.log,
+                vote_from_peer(&request).last_log_id.as_ref().map(codec::log_id_to_store),
+            ) =>
+        {
+            Err("the candidate lacks entries that this node once had".to_owned())
+        }
         Some(control_request::Kind::Vote(request)) => {
             let response = raft.vote(vote_from_peer(&request)).await.map_err(|error| error.to_string())?;
             Ok(control_reply::Kind::Vote(vote_to_peer(&response)))
@@ -320,7 +329,8 @@ async fn heartbeat(
 fn find_loss(group: &Group, claim: &peer::LogLost) -> Result<Option<String>, StoreError> {
     let leader = codec::vote_to_store(&codec::vote_from_peer(claim.vote.as_ref()));
     let Some(acknowledged) = claim.acknowledged.as_ref().map(codec::log_id_from_peer) else { return Ok(None) };
-    if group.log.vote() != Some(leader) || group.log.contains(codec::log_id_to_store(&acknowledged))? {
+    let was_dropped = Some(codec::log_id_to_store(&acknowledged)) <= group.log.tombstone();
+    if was_dropped || group.log.vote() != Some(leader) || group.log.contains(codec::log_id_to_store(&acknowledged))? {
         return Ok(None);
     }
     let end = group.log.bounds().1.map_or(0, |end| end.index);

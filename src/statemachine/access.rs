@@ -11,10 +11,10 @@ const SUCCESSOR_CHARS_MAX: usize = 64;
 /// Returns the answer to an op that the shard does not accept.
 pub(crate) fn refusal(access: Access, kind: &Kind, slot: Option<u32>) -> Option<Answer> {
     let refused = |why: &str| Answer { kind: Some(Reject::new(code::UNAVAILABLE, why).into()), ..Default::default() };
-    if !accepts(access, kind) {
+    if !access.is_retired && !accepts(access, kind) {
         return Some(Answer { read_only: true, ..refused("the shard is read-only") });
     }
-    let is_foreign = slot.is_some_and(|slot| !access.owns(slot));
+    let is_foreign = !access.serves(slot);
     is_foreign.then(|| Answer { moved: true, ..refused("the shard does not own this slot") })
 }
 

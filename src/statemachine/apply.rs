@@ -8,6 +8,7 @@
 use crate::budget::{Budget, Cost};
 use crate::op::{answer, op::Kind, Answer, Proposal, Reservation, ReservationAnswer, StartTask, TickAnswer};
 use crate::reject::{code, Decided, Stop};
+use crate::split;
 use crate::system::calls::once;
 use crate::workflow::history_limits::within_limits;
 use crate::{access, migration, nexus, quarantine, resync, standby, time_zones, visibility, workflow};
@@ -71,7 +72,7 @@ fn apply_in(ctx: &mut Context<'_, '_>, proposal: &Proposal, source: Source) -> R
     let Some(kind) = proposal.op.as_ref().and_then(|op| op.kind.as_ref()) else {
         return Ok(Outcome::refused(unknown()));
     };
-    if let Some(refusal) = &proposal.refusal {
+    if let Some(refusal) = proposal.refusal.as_ref().filter(|_| !ctx.shard.access.is_retired) {
         ctx.txn.budget = Budget::default();
         if source == Source::OwnLog {
             quarantine::record_refusal(ctx, refusal)?;
@@ -91,7 +92,7 @@ fn apply_in(ctx: &mut Context<'_, '_>, proposal: &Proposal, source: Source) -> R
         }
         decided => keep_or_roll_back(ctx, decided)?,
     };
-    if ctx.has(Rule::WaitingTasksStartWithOps) && !ctx.shard.access.is_read_only() {
+    if ctx.has(Rule::WaitingTasksStartWithOps) && !ctx.shard.access.is_read_only() && !ctx.shard.access.is_retired {
         start_waiting_tasks(ctx, &proposal.reservations, &mut outcome)?;
     }
     Ok(outcome)
@@ -199,6 +200,8 @@ fn rule_of(kind: &Kind) -> Option<Rule> {
         Kind::Standby(_) | Kind::SealShard(_) => Some(Rule::Standby),
         Kind::AssignSlots(_) => Some(Rule::SlotRanges),
         Kind::SetSurvival(_) => Some(Rule::Locations),
+        Kind::SetReplicas(_) => Some(Rule::ReplicasOnVoters),
+        Kind::ChangeShards(_) | Kind::RetireShard(_) => Some(Rule::Splits),
         _ => None,
     }
 }
@@ -270,6 +273,9 @@ fn decide(ctx: &mut Context<'_, '_>, kind: &Kind) -> Decided<answer::Kind> {
         Kind::SealShard(op) => access::seal(ctx, op),
         Kind::AssignSlots(op) => access::assign_slots(ctx, op),
         Kind::SetSurvival(op) => system::cluster::set_survival(ctx, op),
+        Kind::SetReplicas(op) => system::placement::set_replicas(ctx, op),
+        Kind::ChangeShards(op) => system::shards::change(ctx, op),
+        Kind::RetireShard(op) => split::retire(ctx, op),
         Kind::JoinNode(op) => system::members::join(ctx, op),
         Kind::RemoveNode(op) => system::members::remove(ctx, op),
         Kind::FinishNode(op) => system::members::finish(ctx, op),

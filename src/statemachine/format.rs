@@ -238,6 +238,12 @@ rules! {
     RemotePolls since V4;
     /// A node claims a Nexus task from its sender before a worker gets it.
     NexusTaskClaims since V4;
+
+    // Capacity
+    /// A node may lack replicas of data shards.
+    ReplicasOnVoters since V4;
+    /// A data shard can be split.
+    Splits since V4;
 }
 
 /// A format version. A release freezes its newest format, so the first new rule after a release needs a new format.

@@ -55,6 +55,7 @@ pub mod retry_policy;
 pub mod rfc3339;
 pub mod schedule;
 pub mod slot;
+pub mod split;
 pub mod standalone;
 pub mod standby;
 pub mod system;

@@ -70,6 +70,8 @@ pub fn is_about_members(kind: &op::op::Kind) -> bool {
             | Kind::SettleShard(_)
             | Kind::PreferLeader(_)
             | Kind::SetSurvival(_)
+            | Kind::SetReplicas(_)
+            | Kind::ChangeShards(_)
             | Kind::SwitchFormat(_)
             | Kind::RecoverCluster(_)
             | Kind::RestoreCluster(_)
@@ -105,7 +107,7 @@ pub fn purpose(op: &op::Op) -> Purpose {
         | K::JoinNode(_) | K::RemoveNode(_) | K::FinishNode(_) | K::DrainNode(_) | K::PlaceShard(_)
         | K::SettleShard(_) | K::PreferLeader(_) | K::SwitchFormat(_) | K::Key(_) | K::SetNamespaceLimits(_)
         | K::Release(_) | K::Resync(_) | K::TimeZones(_) | K::SealShard(_) | K::AssignSlots(_)
-        | K::SetSurvival(_) => Purpose::Upkeep,
+        | K::SetSurvival(_) | K::SetReplicas(_) | K::ChangeShards(_) | K::RetireShard(_) => Purpose::Upkeep,
     }
 }
 

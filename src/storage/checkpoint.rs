@@ -98,6 +98,10 @@ impl FileId {
 }
 
 impl HashCache {
+    pub(super) fn copy(&self) -> Self {
+        Self(Mutex::new(self.0.lock().clone()))
+    }
+
     /// Replaces the cached hashes with those in a snapshot's manifest. Later snapshots share most of its files through
     /// hard links.
     pub(super) fn reset_to(&self, checkpoint: &Checkpoint) -> std::io::Result<()> {
@@ -112,7 +116,7 @@ impl HashCache {
 
     /// Lists the files of a checkpoint directory and forgets the hashes of files that are gone. New files are hashed with `function`.
     pub(super) fn list(&self, directory: &Path, function: HashFunction) -> std::io::Result<Vec<SnapshotFile>> {
-        let known = std::mem::take(&mut *self.0.lock());
+        let known = self.0.lock().clone();
         let (mut files, mut hashes) = (Vec::new(), BTreeMap::new());
         for entry in fs_err::read_dir(directory)? {
             let entry = entry?;

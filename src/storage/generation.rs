@@ -4,8 +4,10 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 
+use super::split::OwnSlots;
 use everstep_base::simulation;
 use parking_lot::Mutex;
+use parking_lot::RwLock;
 use rocksdb::{Options, DB};
 
 use super::database::Database;
@@ -23,6 +25,7 @@ pub(super) struct Generation {
     pub(super) db: Database,
     pub(super) queue_heads: QueueHeads,
     pub(super) deleted: DeletedBytes,
+    pub(super) own_slots: RwLock<Option<OwnSlots>>,
     pub(super) waits: Arc<DiskWaits>,
     disk: Mutex<DiskState>,
     collects_blobs: Mutex<bool>,
@@ -30,8 +33,9 @@ pub(super) struct Generation {
 }
 
 impl Generation {
-    fn new(db: Database, directory: PathBuf) -> Self {
-        Self {
+    fn new(db: Database, directory: PathBuf) -> Result<Self, StoreError> {
+        Ok(Self {
+            own_slots: RwLock::new(OwnSlots::read(&db)?),
             db,
             queue_heads: QueueHeads::default(),
             deleted: DeletedBytes::default(),
@@ -39,13 +43,13 @@ impl Generation {
             disk: Mutex::new(DiskState::Enough),
             collects_blobs: Mutex::new(false),
             directory: RemovableDirectory::new(directory),
-        }
+        })
     }
 
     pub(super) fn open(directory: PathBuf, resources: &Resources) -> Result<Self, StoreError> {
         let db = DB::open(&resources.state_options(), &directory)
             .map_err(|error| StoreError::io("opening a state store", error))?;
-        let generation = Self { waits: resources.waits.clone(), ..Self::new(resources.databases.add(db), directory) };
+        let generation = Self { waits: resources.waits.clone(), ..Self::new(resources.databases.add(db), directory)? };
         generation.settle_if_simulated()?;
         Ok(generation)
     }
@@ -60,7 +64,7 @@ impl Generation {
     pub(super) fn open_stopped(directory: PathBuf) -> Result<Self, StoreError> {
         let db = DB::open_for_read_only(&Options::default(), &directory, false)
             .map_err(|error| StoreError::io("opening a state store", error))?;
-        Ok(Self::new(OpenDatabases::default().add(db), directory))
+        Self::new(OpenDatabases::default().add(db), directory)
     }
 
     /// Adapts compactions to the free disk space. While space is short, every flush is compacted, so that deletions

@@ -37,10 +37,12 @@ pub enum Note {
     RestoredBy,
     /// When this node and the others have run.
     Uptime,
+    /// What the node knew of its cluster before a recovery, which may delete its replica of the system shard.
+    Survey,
 }
 
 impl Note {
-    const ALL: [Self; 9] = [
+    const ALL: [Self; 10] = [
         Self::Founders,
         Self::Started,
         Self::Standby,
@@ -50,6 +52,7 @@ impl Note {
         Self::Called,
         Self::RestoredBy,
         Self::Uptime,
+        Self::Survey,
     ];
 
     fn file(self) -> &'static str {
@@ -63,6 +66,7 @@ impl Note {
             Self::Called => "called",
             Self::RestoredBy => "restored-by",
             Self::Uptime => "uptime",
+            Self::Survey => "survey",
         }
     }
 

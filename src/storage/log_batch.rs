@@ -141,6 +141,22 @@ fn add(
             let (from, to) = (log_rows::entry_key(*shard, *from), log_rows::entry_key(*shard, to + 1));
             batch.delete_range_cf(entries_family, from, to);
         }
+        Job::Erase { shard, tombstone, .. } => {
+            kinds.purges = true;
+            large.purge(batch, meta_family, *shard, u64::MAX);
+            batch.put_cf(
+                meta_family,
+                log_rows::meta_key(*shard, Field::Tombstone),
+                log_rows::encode_log_id(*tombstone),
+            );
+            batch.delete_cf(meta_family, log_rows::meta_key(*shard, Field::Purged));
+            batch.delete_cf(meta_family, log_rows::meta_key(*shard, Field::Committed));
+            batch.delete_range_cf(
+                entries_family,
+                log_rows::entry_key(*shard, 0),
+                log_rows::entry_key(*shard, u64::MAX),
+            );
+        }
         Job::Purge { shard, from, id, .. } => {
             kinds.purges = true;
             large.purge(batch, meta_family, *shard, id.index);
@@ -162,7 +178,7 @@ fn finish(db: &DB, jobs: Vec<Job>) -> Result<(), StoreError> {
                 }
                 done();
             }
-            Job::Replace { done, .. } | Job::Vote { done, .. } => done(),
+            Job::Replace { done, .. } | Job::Vote { done, .. } | Job::Erase { done, .. } => done(),
             Job::Committed { .. } | Job::Truncate { .. } => {}
             Job::Purge { shard, from, id, done } => {
                 let (from, to) = (log_rows::entry_key(shard, from), log_rows::entry_key(shard, id.index));

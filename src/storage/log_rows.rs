@@ -29,6 +29,7 @@ pub(super) enum Field {
     Purged = 2,
     Committed = 3,
     File = 4,
+    Tombstone = 5,
 }
 
 /// A decoded row of `entries`.

@@ -14,6 +14,7 @@ use std::time::Duration;
 use everstep_base::simulation::{self, Simulator};
 use parking_lot::Mutex;
 use rocksdb::{ColumnFamilyDescriptor, Options, DB};
+use std::sync::atomic::AtomicUsize;
 
 use super::database::Database;
 use super::large_entries::LargeEntries;
@@ -28,7 +29,7 @@ pub struct LogStore {
     directory: PathBuf,
     db: Arc<Database>,
     queue: Arc<Queue>,
-    tail_bytes_max: usize,
+    tail_bytes_max: Arc<AtomicUsize>,
     shards: Mutex<BTreeMap<u32, Arc<ShardLog>>>,
     syncer: Mutex<Option<JoinHandle<()>>>,
     compacts: AtomicBool,
@@ -65,7 +66,7 @@ impl LogStore {
             let started = thread.spawn(move || syncer::run_or_stop(&db, &mut large, &queue));
             Some(started.map_err(|error| StoreError::io("starting the log thread", error))?)
         };
-        let tail_bytes_max = resources.config.log_tail_bytes;
+        let tail_bytes_max = resources.log_tail_bytes.clone();
         Ok(Arc::new(Self {
             directory: directory.to_path_buf(),
             db,
@@ -83,7 +84,7 @@ impl LogStore {
         if let Some(log) = shards.get(&shard) {
             return Ok(log.clone());
         }
-        let log = ShardLog::open(shard, self.db.clone(), self.queue.clone(), self.tail_bytes_max)?;
+        let log = ShardLog::open(shard, self.db.clone(), self.queue.clone(), self.tail_bytes_max.clone())?;
         shards.insert(shard, log.clone());
         Ok(log)
     }

@@ -9,6 +9,7 @@ use rocksdb::{
     WriteBufferManager,
 };
 use rustix::fs::{Mode, OFlags};
+use std::sync::atomic::AtomicUsize;
 
 use super::{DiskWaits, OpenDatabases, StorageConfig, StoreError};
 
@@ -39,6 +40,8 @@ pub struct Resources {
     pub databases: OpenDatabases,
     pub waits: Arc<DiskWaits>,
     state_stores: Arc<AtomicU64>,
+    /// Memory for the newest entries of each log.
+    pub(super) log_tail_bytes: Arc<AtomicUsize>,
     cache: Cache,
     write_buffers: WriteBufferManager,
 }
@@ -48,6 +51,7 @@ impl Resources {
         let cache = Cache::new_lru_cache(config.cache_bytes);
         let write_buffers = WriteBufferManager::new_write_buffer_manager(config.write_buffers_bytes, false);
         Self {
+            log_tail_bytes: Arc::new(config.log_tail_bytes.into()),
             config,
             databases: OpenDatabases::default(),
             waits: Arc::default(),
@@ -76,6 +80,10 @@ impl Resources {
             );
         }
         self.state_stores.store(count, Ordering::Relaxed);
+        self.log_tail_bytes.store(
+            self.config.log_tail_bytes / count.div_ceil(self.config.log_tails).max(1) as usize,
+            Ordering::Relaxed,
+        );
     }
 
     /// Returns how many table files each state store may keep open. The log gets a quarter of the total, and one

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use rocksdb::ReadOptions;
 use sha2::{Digest, Sha256};
 use statemachine::kv::Visit;
+use statemachine::split;
 use statemachine::{Fault, Kv};
+use std::ops::RangeInclusive;
 
 use super::generation::Generation;
 use super::state_store::{META_APPLIED, META_PREFIX};
@@ -24,17 +26,26 @@ self_cell::self_cell!(
 /// A shard's rows as they were when the read view was created. Cheap to clone, but a long-lived view keeps old row
 /// versions on disk.
 #[derive(Clone)]
-pub struct ReadView(Arc<Frozen>);
+pub struct ReadView {
+    frozen: Arc<Frozen>,
+    /// In the child of a split, the rows of all other slots are hidden.
+    slots: Option<RangeInclusive<u16>>,
+}
 
 impl ReadView {
     pub(super) fn new(generation: Arc<Generation>) -> Self {
-        Self(Arc::new(Frozen::new(generation, |generation| generation.db.snapshot())))
+        let slots = generation.own_slots.read().as_ref().map(|own| own.slots.clone());
+        Self { frozen: Arc::new(Frozen::new(generation, |generation| generation.db.snapshot())), slots }
+    }
+
+    fn hides(&self, key: &[u8]) -> bool {
+        self.slots.as_ref().is_some_and(|slots| split::is_foreign(slots, key))
     }
 
     /// Returns the last applied entry that this read view includes.
     pub fn applied(&self) -> Result<Option<LogId>, StoreError> {
         let value = self
-            .on_disk(|| self.0.borrow_dependent().get(META_APPLIED))
+            .on_disk(|| self.frozen.borrow_dependent().get(META_APPLIED))
             .map_err(|error| StoreError::io("reading a state store", error))?;
         value.map(|value| log_rows::decode_log_id(&value)).transpose()
     }
@@ -45,10 +56,10 @@ impl ReadView {
         let mut options = Self::bounded(&[], META_PREFIX);
         // Bypass the block cache, so that this full scan does not evict frequently read rows.
         options.fill_cache(false);
-        let mut rows = self.0.borrow_dependent().raw_iterator_opt(options);
+        let mut rows = self.frozen.borrow_dependent().raw_iterator_opt(options);
         self.on_disk(|| rows.seek_to_first());
         while let Some((key, value)) = rows.item() {
-            for part in [key, value] {
+            for part in [key, value].into_iter().filter(|_| !self.hides(key)) {
                 hash.update((part.len() as u64).to_be_bytes());
                 hash.update(part);
             }
@@ -59,7 +70,7 @@ impl ReadView {
     }
 
     fn on_disk<T>(&self, read: impl FnOnce() -> T) -> T {
-        self.0.borrow_owner().waits.during(read)
+        self.frozen.borrow_owner().waits.during(read)
     }
 
     fn bounded(from: &[u8], to: &[u8]) -> ReadOptions {
@@ -81,11 +92,14 @@ fn fault(error: rocksdb::Error) -> Fault {
 
 impl Kv for ReadView {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Fault> {
-        self.on_disk(|| self.0.borrow_dependent().get(key)).map_err(fault)
+        if self.hides(key) {
+            return Ok(None);
+        }
+        self.on_disk(|| self.frozen.borrow_dependent().get(key)).map_err(fault)
     }
 
     fn scan(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), Fault> {
-        let (heads, snapshot) = (&self.0.borrow_owner().queue_heads, self.0.borrow_dependent());
+        let (heads, snapshot) = (&self.frozen.borrow_owner().queue_heads, self.frozen.borrow_dependent());
         let head = heads.empty_until(from, snapshot.sequence_number());
         let begin = head.as_deref().unwrap_or(from);
         if begin >= to {
@@ -93,10 +107,13 @@ impl Kv for ReadView {
         }
         let mut rows = snapshot.raw_iterator_opt(Self::bounded(begin, to));
         self.on_disk(|| rows.seek_to_first());
+        while rows.key().is_some_and(|key| self.hides(key)) {
+            self.on_disk(|| rows.next());
+        }
         rows.status().map_err(fault)?;
         heads.note_empty(from, rows.key().unwrap_or(to), snapshot.sequence_number());
         while let Some((key, value)) = rows.item() {
-            if !visit(key, value) {
+            if !self.hides(key) && !visit(key, value) {
                 return Ok(());
             }
             self.on_disk(|| rows.next());
@@ -108,10 +125,10 @@ impl Kv for ReadView {
         if from >= to {
             return Ok(());
         }
-        let mut rows = self.0.borrow_dependent().raw_iterator_opt(Self::bounded(from, to));
+        let mut rows = self.frozen.borrow_dependent().raw_iterator_opt(Self::bounded(from, to));
         self.on_disk(|| rows.seek_to_last());
         while let Some((key, value)) = rows.item() {
-            if !visit(key, value) {
+            if !self.hides(key) && !visit(key, value) {
                 return Ok(());
             }
             self.on_disk(|| rows.prev());

@@ -12,6 +12,8 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rocksdb::{IteratorMode, ReadOptions, DB};
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering;
 
 use super::database::Database;
 use super::log_rows::{self, family, Field, Payload, ENTRIES, META};
@@ -30,7 +32,7 @@ pub struct ShardLog {
     shard: u32,
     db: Arc<Database>,
     queue: Arc<Queue>,
-    tail_bytes_max: usize,
+    tail_bytes_max: Arc<AtomicUsize>,
     state: Mutex<State>,
 }
 
@@ -39,6 +41,7 @@ struct State {
     vote: Option<Vote>,
     committed: Option<LogId>,
     purged: Option<LogId>,
+    tombstone: Option<LogId>,
     /// Index of the first entry, if nothing was purged before it: a log may begin at any index.
     begins_at: u64,
     /// The last entry or, if the log is empty, the last purged one.
@@ -68,7 +71,7 @@ impl ShardLog {
         shard: u32,
         db: Arc<Database>,
         queue: Arc<Queue>,
-        tail_bytes_max: usize,
+        tail_bytes_max: Arc<AtomicUsize>,
     ) -> Result<Arc<Self>, StoreError> {
         let meta = |field| {
             db.get_cf(family(&db, META)?, log_rows::meta_key(shard, field))
@@ -78,6 +81,7 @@ impl ShardLog {
             vote: meta(Field::Vote)?.map(|value| log_rows::decode_vote(&value)).transpose()?,
             committed: meta(Field::Committed)?.map(|value| log_rows::decode_log_id(&value)).transpose()?,
             purged: meta(Field::Purged)?.map(|value| log_rows::decode_log_id(&value)).transpose()?,
+            tombstone: meta(Field::Tombstone)?.map(|value| log_rows::decode_log_id(&value)).transpose()?,
             ..State::default()
         };
         let from = state.first_index();
@@ -240,10 +244,23 @@ impl ShardLog {
         self.queue.push(Job::Purge { shard: self.shard, from, id, done })
     }
 
+    /// Returns the furthest entry that the log had when it was erased, if it ever was.
+    pub fn tombstone(&self) -> Option<LogId> {
+        self.state.lock().tombstone
+    }
+
+    /// Removes all entries, and keeps only the vote and a tombstone of `at_least`. `done` runs once that is durable.
+    pub fn erase(&self, at_least: LogId, done: Done) -> Result<(), StoreError> {
+        let mut state = self.state.lock();
+        let tombstone = [state.tombstone, state.last].into_iter().flatten().fold(at_least, Ord::max);
+        *state = State { vote: state.vote, tombstone: Some(tombstone), epoch: state.epoch + 1, ..State::default() };
+        self.queue.push(Job::Erase { shard: self.shard, tombstone, done })
+    }
+
     pub(super) fn mark_written(&self, epoch: u64, index: u64) {
         let mut state = self.state.lock();
         if state.epoch == epoch {
-            state.tail.mark_written(index, self.tail_bytes_max);
+            state.tail.mark_written(index, self.tail_bytes_max.load(Ordering::Relaxed));
         }
     }
 

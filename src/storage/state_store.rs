@@ -18,6 +18,7 @@ use parking_lot::{Mutex, RwLock};
 use proto::everstep::peer::v1 as peer;
 use rocksdb::WriteOptions;
 use statemachine::{tables, Format};
+use std::sync::Weak;
 
 use super::cached_payloads::CachedPayloads;
 use super::checkpoint::{write_manifest, HashCache};
@@ -34,6 +35,8 @@ pub(super) const META_APPLIED: &[u8] = &[0xff, 0xff, 0xff, 0xff, 1];
 const META_MEMBERSHIP: &[u8] = &[0xff, 0xff, 0xff, 0xff, 2];
 const META_HASHES: &[u8] = &[0xff, 0xff, 0xff, 0xff, 3];
 const META_TERMS: &[u8] = &[0xff, 0xff, 0xff, 0xff, 4];
+pub(super) const META_SLOTS: &[u8] = &[0xff, 0xff, 0xff, 0xff, 5];
+pub(super) const FIRST_GENERATION: &str = "gen-1";
 pub(super) const LIVE: &str = "LIVE";
 
 /// What Raft stores beside a shard's rows, in its own encoding. In a write, `None` keeps the stored value.
@@ -79,17 +82,19 @@ pub struct UnfinishedCheckpoint {
 
 pub struct StateStore {
     directory: PathBuf,
-    resources: Resources,
+    pub(super) resources: Resources,
     generation: RwLock<Arc<Generation>>,
-    progress: Mutex<Progress>,
+    pub(super) progress: Mutex<Progress>,
     /// Held while a batch is written and while a checkpoint's files are linked, so that a checkpoint ends at a known entry.
-    write_lock: Mutex<()>,
+    pub(super) write_lock: Mutex<()>,
     /// Held while a snapshot is completed or installed, which hashes and syncs files and may take long.
     snapshot_lock: Mutex<()>,
     /// The newest complete snapshot. This lock is never held while waiting for the disk.
-    newest: Mutex<Option<Arc<Checkpoint>>>,
-    hashes: HashCache,
+    pub(super) newest: Mutex<Option<Arc<Checkpoint>>>,
+    pub(super) hashes: HashCache,
     cached_payloads: CachedPayloads,
+    /// Replaced generations and snapshots, whose last holders will remove their directories.
+    replaced: Mutex<Vec<Weak<dyn Send + Sync>>>,
     /// Number for the next directory. Numbers are never reused while the process runs.
     next_number: AtomicU64,
 }
@@ -102,8 +107,8 @@ impl StateStore {
         let live = match fs_err::read_to_string(directory.join(LIVE)) {
             Ok(name) => name.trim().to_owned(),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-                write_live(directory, "gen-1").map_err(io)?;
-                "gen-1".to_owned()
+                write_live(directory, FIRST_GENERATION).map_err(io)?;
+                FIRST_GENERATION.to_owned()
             }
             Err(error) => return Err(io(error)),
         };
@@ -124,6 +129,7 @@ impl StateStore {
             newest: Mutex::new(current.map(Arc::new)),
             hashes,
             cached_payloads: CachedPayloads::default(),
+            replaced: Mutex::default(),
             next_number: AtomicU64::new(highest + 1),
         })
     }
@@ -335,7 +341,7 @@ impl StateStore {
         let old = std::mem::replace(&mut *self.generation.write(), generation);
         drop(write_lock);
         old.retire();
-        drop(old);
+        self.note_replaced(old);
         self.hashes.reset_to(checkpoint).map_err(io)?;
         fs_err::rename(&temporary, &kept).and_then(|()| sync_dir(&self.directory)).map_err(io)?;
         #[cfg(any(test, feature = "testing"))]
@@ -350,19 +356,33 @@ impl StateStore {
         let old = self.newest.lock().replace(checkpoint);
         if let Some(old) = old {
             old.retire();
+            self.note_replaced(old);
         }
+    }
+
+    fn note_replaced(&self, old: Arc<dyn Send + Sync>) {
+        let mut replaced = self.replaced.lock();
+        replaced.retain(|older| older.strong_count() > 0);
+        replaced.push(Arc::downgrade(&old));
+    }
+
+    /// Returns whether a read view or a snapshot of this store is held anywhere.
+    pub fn has_readers(&self) -> bool {
+        Arc::strong_count(&self.generation.read()) > 1
+            || self.newest.lock().iter().any(|newest| Arc::strong_count(newest) > 1)
+            || self.replaced.lock().iter().any(|old| old.strong_count() > 0)
     }
 
     fn number(&self) -> u64 {
         self.next_number.fetch_add(1, Ordering::Relaxed)
     }
 
-    fn generation(&self) -> Arc<Generation> {
+    pub(super) fn generation(&self) -> Arc<Generation> {
         self.generation.read().clone()
     }
 }
 
-fn read_progress(generation: &Generation) -> Result<Progress, StoreError> {
+pub(super) fn read_progress(generation: &Generation) -> Result<Progress, StoreError> {
     let get = |key| generation.db.get(key).map_err(|error| StoreError::io("reading a state store", error));
     let applied = get(META_APPLIED)?.map(|value| log_rows::decode_log_id(&value)).transpose()?;
     let get = |key| get(key).map(|value| value.map(Bytes::from));

@@ -56,6 +56,12 @@ pub(super) enum Job {
         from: u64,
         to: u64,
     },
+    /// Removes the shard's whole log, apart from its vote.
+    Erase {
+        shard: u32,
+        tombstone: LogId,
+        done: Done,
+    },
     /// Removes the shard's entries from index `from` through `id`, at the start of its log.
     Purge {
         shard: u32,
@@ -77,6 +83,7 @@ impl Job {
             | Job::Vote { .. }
             | Job::Committed { .. }
             | Job::Truncate { .. }
+            | Job::Erase { .. }
             | Job::Purge { .. } => &[],
         }
     }

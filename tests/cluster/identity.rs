@@ -110,8 +110,9 @@ async fn a_cluster_is_recovered_from_a_single_surviving_node() {
 
     let left = alone(&configs[1]);
     let recovery = Recovery::open(&left.data_dir, 2, &left.cluster_id).expect("it does not run");
-    assert_eq!((recovery.lost(), recovery.ends().len()), ([1, 3].as_slice(), 4));
-    recovery.run().expect("it is written");
+    let plan = recovery.plan(Vec::new()).expect("it has all shards");
+    assert_eq!((plan.lost.as_slice(), plan.kept.len()), ([1, 3].as_slice(), 4));
+    recovery.run(plan).expect("it is written");
     let why = refusal(configs[1].clone()).await;
     assert!(why.contains("remove the nodes 1, 3 from its `peers`"), "{why}");
     let through = left.listen.peer;

@@ -316,6 +316,7 @@ async fn nodes_that_fail_on_an_entry_wait_while_another_shard_needs_them() {
         (voters.len() == 3).then_some(voters)
     };
     let voters = until("the data shard has three voters", three_voters).await;
+    cluster.run("cluster replicas all").expect("the other nodes apply the entry too");
     for &fixed in &voters[..2] {
         cluster.await_healthy().await;
         cluster.nodes[fixed - 1].kill();

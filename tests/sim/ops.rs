@@ -66,6 +66,8 @@ ops! {
     SettleShard by SettleShard;
     PreferLeader by PreferLeader;
     SetSurvival since Locations by SetSurvival;
+    SetReplicas since ReplicasOnVoters by SetReplicas;
+    ChangeShards since Splits by Split;
     RecoverCluster by RecoverCluster;
     RestoreCluster by RestoreCluster;
     SwitchFormat by ConfirmFormat;
@@ -115,6 +117,7 @@ ops! {
     MakePostings since ListIndex by MakePostings;
     TimeZones since TimeZonesAreData by TimeZones;
     AssignSlots since SlotRanges by AssignSlots;
+    RetireShard since Splits by Split;
     SettleCallback by SettleCallback;
     Deliver by Deliver;
     AckOutbox by Acknowledge;

@@ -46,9 +46,9 @@ pub async fn workflow_task(
     let known = started.sticky || events == Events::New;
     let first = if known { started.previous_started_event_id + 1 } else { 1 };
     let read = GetTaskHistory { task: Some(task.clone()), first_event_id: first, is_query: false };
-    let consistency = index.map_or(Consistency::Monotonic, Consistency::After);
+    let consistency = index.map_or(Consistency::Monotonic, |index| Consistency::After { shard, index });
     let HistoryPage { history, next, updates, .. } =
-        frontend.router.fetch(Target::Shard(shard), read, consistency, deadline).await?;
+        frontend.router.fetch(Target::of_task(&task), read, consistency, deadline).await?;
     let next_page_token = page_token(frontend, &task, next)?;
     Ok(PollWorkflowTaskQueueResponse {
         task_token: frontend.tokens()?.seal(TokenKind::WorkflowTask, &task.namespace_id, &task),

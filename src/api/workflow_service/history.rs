@@ -5,18 +5,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use everstep_base::token::{bad_page_token, TokenKind};
 use everstep_cluster::{Consistency, Target};
-use everstep_raft::ReadView;
 use everstep_reads::history::{FromEvent, Request, Token};
-use everstep_reads::requests::{GetHistory, GetHistorySize, HistoryPage, Read};
+use everstep_reads::requests::{GetHistory, GetHistorySize, HistoryPage};
 use proto::temporal::api::enums::v1::HistoryEventFilterType;
 use proto::temporal::api::workflowservice::v1::{
     GetWorkflowExecutionHistoryRequest, GetWorkflowExecutionHistoryResponse, GetWorkflowExecutionHistoryReverseRequest,
     GetWorkflowExecutionHistoryReverseResponse,
 };
 use proto::Message;
-use statemachine::tables::{self, RunKey};
+use statemachine::tables::RunKey;
 use statemachine::Reject;
-use tokio::time::{timeout_at, Instant};
+use tokio::time::Instant;
 
 use crate::call::Call;
 use crate::errors::ApiError;
@@ -70,9 +69,15 @@ pub async fn get(
         request: Some(request.clone()),
         is_reverse: false,
     };
-    let mut found = match await_early_close(frontend, &namespace.id, &request, end).await {
-        Some(rows) => read(&request).run(&rows, &|| true)?,
-        None => read_page(frontend, &call, target, read(&request), Consistency::Linearizable).await?,
+    let closing = RunKey::new(&namespace.id, &request.workflow_id, &request.run_id);
+    let first = match closing.filter(|_| request.close_event_only && request.wait && request.token.is_none()) {
+        Some(run) => Consistency::AfterClose { run, until: end.min(Instant::now() + EARLY_CLOSE_WAIT) },
+        None => Consistency::Linearizable,
+    };
+    let draining = frontend.server.draining();
+    let mut found = tokio::select! {
+    found = read_page(frontend, &call, target, read(&request), first) => found?,
+    () = draining.wait() => read_page(frontend, &call, target, read(&request), Consistency::Linearizable).await?,
     };
     // As on Temporal, the first read of a running workflow's close event waits without being asked to.
     let has_no_close = || found.raw.is_empty() && found.history.as_ref().is_none_or(|it| it.encoded_len() == 0);
@@ -83,7 +88,9 @@ pub async fn get(
     let mut watch = None;
     while let Some(token) = found.next.take_if(|_| found.must_wait) {
         request.token = Some(token.clone());
-        if !frontend.await_change(target, &token.run_id, &mut watch, end).await {
+        if request.close_event_only && watch.is_none() {
+            watch = Some(frontend.router.directory.watch_close(target, &token.run_id));
+        } else if !frontend.await_change(target, &token.run_id, &mut watch, end).await {
             found.next = message.wait_new_event.then_some(token);
             break;
         }
@@ -113,38 +120,6 @@ async fn read_page<T>(
     let bytes = router.fetch(target, size, consistency, deadline).await?.value as usize;
     let _reservation = frontend.memory.reserve_answer(call, bytes).await?;
     Ok(router.fetch(target, read, Consistency::Monotonic, deadline).await?)
-}
-
-/// Waits a little for the close of a named run that this replica has as open, and returns the rows after it. They need no
-/// read barrier, because a run closes only once. One that has closed before the call may have been deleted since.
-async fn await_early_close(
-    frontend: &Frontend,
-    namespace_id: &str,
-    request: &Request,
-    end: Instant,
-) -> Option<ReadView> {
-    let Request { workflow_id, run_id, close_event_only: true, wait: true, token: None, .. } = request else {
-        return None;
-    };
-    let key = RunKey::new(namespace_id, workflow_id, run_id)?;
-    let (target, called) = (Target::Workflow { namespace_id, workflow_id }, everstep_cluster::now());
-    let (directory, draining) = (&frontend.router.directory, frontend.server.draining());
-    let mut watch = directory.watch(target, run_id);
-    let closed = async {
-        let close_time = |rows: &ReadView| Some(tables::run(rows, key).ok()??.close_time);
-        close_time(&frontend.router.read_own_writes(target).await?).filter(|closed| *closed == 0)?;
-        loop {
-            watch.may_have_closed().await;
-            let rows = directory.local(directory.shard_of(target))?;
-            if let closed @ 1.. = close_time(&rows)? {
-                return (closed > called).then_some(rows);
-            }
-        }
-    };
-    tokio::select! {
-        rows = timeout_at(end.min(Instant::now() + EARLY_CLOSE_WAIT), closed) => rows.ok()?,
-        () = draining.wait() => None,
-    }
 }
 
 pub async fn get_reverse(

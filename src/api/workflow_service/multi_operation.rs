@@ -152,7 +152,7 @@ impl UpdateWithStartCall {
         };
         let workflow_id = &self.start.workflow_id;
         let done = frontend.propose(&namespace.id, workflow_id, Kind::UpdateWithStart(op), self.deadline).await;
-        let Done { index, answer, .. } = done.map_err(|error| match error {
+        let Done { shard, index, answer, .. } = done.map_err(|error| match error {
             ApiError::Reject(reject) => call_error(status(&reject), aborted_status()).into(),
             error => error,
         })?;
@@ -165,7 +165,7 @@ impl UpdateWithStartCall {
             return Ok(Err(Refused { started, reject: Reject(Box::new(reject)) }));
         }
         let wanted = UpdateWait { namespace_id: &namespace.id, workflow_id, stage: self.stage, end: self.end };
-        match update::wait_for_admitted(frontend, index, &wanted, update.unwrap_or_default()).await {
+        match update::wait_for_admitted(frontend, (shard, index), &wanted, update.unwrap_or_default()).await {
             Ok(update) => Ok(Ok(ExecuteMultiOperationResponse {
                 responses: vec![
                     Response { response: Some(response::Response::StartWorkflow(start_response(start))) },

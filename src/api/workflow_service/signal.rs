@@ -38,7 +38,11 @@ pub async fn signal(
         return Ok(SignalWorkflowExecutionResponse::default());
     }
     let read = GetRun { namespace_id: namespace.id.clone(), workflow_id: workflow_id.clone(), run_id };
-    let found = frontend.router.fetch(Target::Shard(done.shard), read, Consistency::After(done.index), deadline).await;
+    let target = Target::Workflow { namespace_id: &namespace.id, workflow_id: &workflow_id };
+    let found = frontend
+        .router
+        .fetch(target, read, Consistency::After { shard: done.shard, index: done.index }, deadline)
+        .await;
     let run = found.ok().and_then(|found| found.run);
     let link = run.map(|run| links::to_signal(&run.namespace, &workflow_id, &run.run_id, request_id));
     Ok(SignalWorkflowExecutionResponse { link })

@@ -46,7 +46,10 @@ pub async fn cluster_info(
         server_version: SERVER_VERSION.into(),
         cluster_id: cluster.cluster_id.clone(),
         cluster_name: frontend.config.cluster_name.clone(),
-        history_shard_count: i32::try_from(cluster.data_shards).unwrap_or(i32::MAX),
+        history_shard_count: i32::try_from(
+            statemachine::split::layout::ranges(cluster.data_shards, &cluster.splits).len(),
+        )
+        .unwrap_or(i32::MAX),
         persistence_store: "everstep".into(),
         visibility_store: "everstep".into(),
         initial_failover_version: 1,

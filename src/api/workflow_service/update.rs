@@ -38,11 +38,11 @@ pub async fn update(
     let deadline = call.until(CALL_TIMEOUT);
     let op = AdmitUpdate { namespace: Some(namespace_metadata(&namespace)), request: Some(call.message) };
     let done = frontend.propose(&namespace.id, &workflow_id, Kind::AdmitUpdate(op), deadline).await?;
-    let Done { index, answer: answer::Kind::Update(admitted), .. } = done else {
+    let Done { shard, index, answer: answer::Kind::Update(admitted), .. } = done else {
         return Err(ApiError::Internal("unexpected answer to AdmitUpdate"));
     };
     let wanted = UpdateWait { namespace_id: &namespace.id, workflow_id: &workflow_id, stage, end };
-    let mut response = wait_for_admitted(frontend, index, &wanted, admitted.clone()).await?;
+    let mut response = wait_for_admitted(frontend, (shard, index), &wanted, admitted.clone()).await?;
     if is_linked {
         let update = Some(wanted.read(&admitted.run_id, &admitted.update_id));
         let read = GetUpdateLink { update, request_id, has_outcome: response.outcome.is_some() };
@@ -175,12 +175,13 @@ impl UpdateWait<'_> {
 /// Waits until the update that the log entry `index` has admitted reaches the wanted stage.
 pub(super) async fn wait_for_admitted(
     frontend: &Frontend,
-    index: u64,
+    (shard, index): (u32, u64),
     wanted: &UpdateWait<'_>,
     admitted: UpdateAnswer,
 ) -> Result<UpdateWorkflowExecutionResponse, ApiError> {
     let read = wanted.read(&admitted.run_id, &admitted.update_id);
-    let UpdateProgress { run_id, stage, outcome } = wait(frontend, wanted, read, Consistency::After(index)).await?;
+    let UpdateProgress { run_id, stage, outcome } =
+        wait(frontend, wanted, read, Consistency::After { shard, index }).await?;
     let update_ref = Some(reference(wanted.workflow_id, &run_id, &admitted.update_id));
     Ok(UpdateWorkflowExecutionResponse { update_ref, outcome, stage, ..Default::default() })
 }

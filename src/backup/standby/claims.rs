@@ -319,7 +319,7 @@ mod tests {
         for uuid in ["real", "a", "b", "c", "d"] {
             claims.record_restore(uuid).await.expect("it is writable");
         }
-        let later = Progress { last: 1, until: everstep_base::clock::now() + 2 * DRILL_OUTLIVED_BY };
+        let later = Progress { last: 1, until: everstep_base::clock::now() + 2 * DRILL_OUTLIVED_BY, has_ended: false };
         for (uuid, has_rival) in [("p", false), ("real", true)] {
             let progress = Progress::encode(&[later]).expect("it is JSON");
             storage.write(&format!("{uuid}/{PROGRESS}"), progress.into()).await.expect("it is writable");

@@ -8,12 +8,14 @@ use std::time::Duration;
 
 use anyhow::{anyhow, bail, ensure, Context};
 use everstep_base::{boxed, periodic};
+use everstep_cluster::Consistency;
+use everstep_cluster::{FetchError, RouteError};
 use everstep_cluster::{Server, Target, SYSTEM_SHARD};
 use futures::future::{join_all, try_join_all};
 use proto::everstep::admin::v1::FencingStatus;
 use statemachine::op::{answer, op, Op};
 use statemachine::standby::{self, Advance, Kind, Primary, Stage, Standby};
-use statemachine::tables;
+use std::collections::BTreeMap;
 use tokio::time::{sleep, Instant};
 
 use super::claims::{Claim, Claims};
@@ -87,8 +89,8 @@ async fn follow_while_leading(server: Arc<Server>) {
         }
         let before = server.standby().map(|row| row.reached);
         let Err(error) = work(&server).await else { continue };
-        if server.standby().is_some_and(|row| row.stage() == Stage::Cut) {
-            // A promotion ends the round that it interrupts.
+        if is_split(&error) || server.standby().is_some_and(|row| row.stage() == Stage::Cut) {
+            // A split or a promotion ends the round that it interrupts.
             sleep(POLL_INTERVAL).await;
             continue;
         }
@@ -110,6 +112,12 @@ async fn follow_while_leading(server: Arc<Server>) {
     server.note_standby_error(String::new());
 }
 
+/// Returns whether a shard has replayed its primary's split, so that the work goes on with its children.
+pub(super) fn is_split(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(RouteError::Split))
+        || matches!(error.downcast_ref(), Some(FetchError::Route(RouteError::Split)))
+}
+
 async fn work(server: &Arc<Server>) -> anyhow::Result<()> {
     let row = read_row(server, SYSTEM_SHARD).await?;
     match row.stage() {
@@ -121,25 +129,26 @@ async fn work(server: &Arc<Server>) -> anyhow::Result<()> {
 
 async fn replay_while_leading(server: &Arc<Server>, row: Standby) -> anyhow::Result<()> {
     let (primary, mut reached) = (row.primary.unwrap_or_default(), row.reached);
-    let (storage, mut readers) = (Storage::open_existing(&primary.storage)?, Vec::new());
+    let (storage, mut readers) = (Storage::open_existing(&primary.storage)?, BTreeMap::new());
     for shard in server.shards() {
-        readers.push(LogReader::new(format!("{}/{shard}", primary.uuid), &read_row(server, shard).await?)?);
+        readers.insert(shard, LogReader::new(format!("{}/{shard}", primary.uuid), &read_row(server, shard).await?)?);
     }
     let is_following = || server.standby().is_some_and(|row| row.stage() == Stage::Following);
     let mut next_check = Instant::now();
-    while server.directory.leads(SYSTEM_SHARD) && is_following() {
+    while server.directory.leads(SYSTEM_SHARD) && is_following() && server.shards().eq(readers.keys().copied()) {
         let (progress, format) = (read_progress(&storage, &primary).await?, server.directory.format());
-        ensure!(progress.len() == readers.len(), "the primary's backup has another number of shards");
         if next_check <= Instant::now() {
             read_claims(server, &storage, &primary).await?;
             next_check = Instant::now() + RIVAL_CHECK_INTERVAL;
         }
         let (storage, copied) = (&storage, Progress::of_all(&progress));
-        let reads = readers.iter_mut().zip(progress).enumerate().map(|(shard, (reader, progress))| async move {
+        let progress = &progress;
+        let reads = readers.iter_mut().map(|(&shard, reader)| async move {
+            let progress = progress.get(shard as usize).copied().unwrap_or_else(|| reader.no_progress());
             reader.read(storage, progress, reached, format).await.with_context(|| format!("shard {shard}"))
         });
         let moment = try_join_all(reads).await?.into_iter().min().unwrap_or_default();
-        if moment > reached {
+        if moment > reached || readers.values().any(|reader| reader.replay(moment).is_some()) {
             replay_up_to(server, &mut readers, moment).await?;
         }
         server.note_standby_error(String::new());
@@ -154,14 +163,14 @@ async fn replay_while_leading(server: &Arc<Server>, row: Standby) -> anyhow::Res
     Ok(())
 }
 
-async fn replay_up_to(server: &Server, readers: &mut [LogReader], moment: i64) -> anyhow::Result<()> {
-    if readers.iter().any(|reader| reader.replay(moment).is_some()) {
+async fn replay_up_to(server: &Server, readers: &mut BTreeMap<u32, LogReader>, moment: i64) -> anyhow::Result<()> {
+    if readers.values().any(|reader| reader.replay(moment).is_some()) {
         commit(server, SYSTEM_SHARD, Kind::Advance(Advance { aim: moment, reached: 0 })).await?;
     }
-    let shards = readers.iter_mut().zip(0..).map(|(reader, shard)| async move {
+    let shards = readers.iter_mut().map(|(&shard, reader)| async move {
         while let Some(replay) = reader.replay(moment) {
             commit(server, shard, Kind::Replay(replay)).await?;
-            let row = server.directory.local(shard).map(|rows| tables::standby(&rows)).transpose()?.flatten();
+            let row = server.standby_of(shard, Consistency::Monotonic, Instant::now() + TIMEOUT).await?;
             reader.applied(row.context("the standby is promoted")?.next)?;
         }
         anyhow::Ok(())
@@ -182,17 +191,17 @@ pub(super) async fn read_progress(storage: &Storage, primary: &Primary) -> anyho
 }
 
 async fn read_row(server: &Arc<Server>, shard: u32) -> anyhow::Result<Standby> {
-    let rows = server.router.read(Target::Shard(shard), Instant::now() + TIMEOUT).await?;
-    tables::standby(&rows)?.ok_or_else(|| anyhow!("shard {shard} is no standby"))
+    let row = server.standby_of(shard, Consistency::Linearizable, Instant::now() + TIMEOUT).await?;
+    row.ok_or_else(|| anyhow!("shard {shard} is no standby"))
 }
 
-/// Commits a standby's op, and waits until this node has applied it.
+/// Commits a standby's op, and waits until this node's reads show it.
 pub(super) async fn commit(server: &Server, shard: u32, kind: Kind) -> anyhow::Result<()> {
     let first = if let Kind::Replay(replay) = &kind { replay.first } else { 0 };
     let op = Op { kind: Some(op::Kind::Standby(standby::Op { kind: Some(kind) })) };
     let deadline = Instant::now() + TIMEOUT;
     let committed = server.router.propose(Target::Shard(shard), op, deadline).await?;
-    server.router.wait_applied(shard, committed.index, deadline).await?;
+    server.standby_of(shard, Consistency::After { shard, index: committed.index }, deadline).await?;
     match committed.answer.kind {
         _ if committed.answer.entry_refused => bail!(NotApplied(shard, first)),
         Some(answer::Kind::Reject(reject)) => bail!(reject.message),

@@ -65,7 +65,20 @@ impl LogReader {
             };
             blocking::in_place(|| self.add(entries, format))?;
         }
+        if progress.has_ended {
+            // A refused entry may have a later time than the one that has retired the shard.
+            self.waiting.iter_mut().for_each(|(time, _)| *time = progress.until.min(*time));
+            ensure!(
+                !self.waiting.is_empty() || reached < progress.until,
+                "the primary's backup lacks the end of this split shard: create the standby again"
+            );
+        }
         Ok(progress.until)
+    }
+
+    /// Returns the progress of a shard that the primary has not begun to copy.
+    pub(super) fn no_progress(&self) -> Progress {
+        Progress { until: self.shard_row.time, ..Progress::default() }
     }
 
     async fn next_segment(&mut self, storage: &Storage) -> anyhow::Result<LogName> {
@@ -166,7 +179,7 @@ mod tests {
         let read = async |next, last| {
             let row = Standby { next, shard_row: ShardRow::default().encode().into(), ..Standby::default() };
             let mut reader = LogReader::new("p/1".into(), &row).expect("a valid row");
-            let until = reader.read(&storage, Progress { last, until: 15 }, 0, Format::V3).await;
+            let until = reader.read(&storage, Progress { last, until: 15, has_ended: false }, 0, Format::V3).await;
             until.map(|until| (until, reader)).map_err(|error| error.to_string())
         };
         let (until, mut reader) = read(5, 12).await.expect("nothing is missing");

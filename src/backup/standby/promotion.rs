@@ -289,15 +289,15 @@ impl PrimaryBackup {
     /// last segments and `progress.json`; if the storage can be written, this records them for the follower.
     async fn copied_until(&self, is_writable: bool) -> anyhow::Result<i64> {
         let (uuid, recorded) = (&self.primary.uuid, read_progress(&self.storage, &self.primary).await?);
-        let listed =
-            recorded.iter().enumerate().map(|(shard, &progress)| async move {
-                let next = progress.last.saturating_add(1);
-                let last = segments_from(&self.storage, &format!("{uuid}/{shard}"), next, 0).await?.pop();
-                anyhow::Ok(last.map_or(progress, |segment| Progress {
-                    last: segment.last,
-                    until: segment.time.max(progress.until),
-                }))
-            });
+        let listed = recorded.iter().enumerate().map(|(shard, &progress)| async move {
+            let next = progress.last.saturating_add(1);
+            let last = segments_from(&self.storage, &format!("{uuid}/{shard}"), next, 0).await?.pop();
+            anyhow::Ok(last.map_or(progress, |segment| Progress {
+                last: segment.last,
+                until: segment.time.max(progress.until),
+                ..progress
+            }))
+        });
         let listed = try_join_all(listed).await?;
         if !is_writable || Progress::of_all(&listed) == Progress::of_all(&recorded) {
             return Ok(Progress::of_all(&recorded));
@@ -311,7 +311,13 @@ impl PrimaryBackup {
 pub(super) async fn open_shards(server: &Server, row: &Standby) -> anyhow::Result<()> {
     let end = End { resync: row.aim != row.reached, may_lack_entries: row.may_lack_entries };
     let end = |shard| commit(server, shard, Kind::End(end));
-    try_join_all(server.directory.data_shards().into_iter().map(end)).await?;
+    let deadline = Instant::now() + CATCH_UP_TIMEOUT;
+    while let Err(error) = try_join_all(server.directory.data_shards().into_iter().map(end)).await {
+        if !super::follower::is_split(&error) || Instant::now() >= deadline {
+            return Err(error);
+        }
+        sleep(RETRY_DELAY).await;
+    }
     end(SYSTEM_SHARD).await
 }
 

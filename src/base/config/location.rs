@@ -8,7 +8,7 @@ setting::section! {
     /// When the cluster moves voters and leaders by itself ([zones and regions](zones-and-regions.md)). Use the same
     /// settings on every node.
     pub struct Placement: "placement." {
-        /// How long a voter may be down before a spare replica takes its vote.
+        /// How long a voter may be down before another node takes its vote.
         replace_after: Duration as "setting::duration" = Duration::from_secs(300), min Duration::from_secs(5);
         /// How long a node of a preferred region must be up again before leaderships return to it.
         return_after: Duration as "setting::duration" = Duration::from_secs(60);

@@ -71,8 +71,8 @@ setting::section! {
         advertise: Option<String> = None;
         /// Where this node runs: `"region.zone"`, or only a region ([zones and regions](zones-and-regions.md)).
         location: Option<String> = None;
-        /// Number of shards (Raft groups) that hold workflows. Fixed when the cluster is created; a later change is
-        /// ignored with a warning.
+        /// Number of shards (Raft groups) that hold workflows. Applies to a new cluster; afterwards,
+        /// `everstep cluster shards` splits them.
         data_shards: u32 = 3;
         /// [Memory](disk-and-files.md#memory) that this node may use, at least 256MiB. 0: the limit of its cgroup (container or systemd
         /// unit), or else the memory of the machine.

@@ -26,6 +26,8 @@ setting::section! {
         snapshot_log_bytes: u64 as "setting::amount" = 64 << 20, min 1;
         /// Log entries kept after a snapshot, for followers that were away.
         log_entries_kept: u64 = 100_000;
+        /// How fast this node sends snapshots, to all followers together. A replica moves to another node as a snapshot.
+        snapshot_bytes_per_second: u64 as "setting::amount" = 100 << 20, min 8 << 20;
         /// Time allowed to send one snapshot to one follower.
         snapshot_timeout: Duration as "setting::duration" = Duration::from_secs(60), min Duration::from_secs(1);
         /// Time allowed to commit a write. After it the outcome is unknown, and the client is asked to retry.

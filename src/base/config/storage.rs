@@ -30,5 +30,7 @@ setting::section! {
         table_files: u64 = 2560;
         /// Threads that flush and compact, for all databases together.
         background_jobs: i32 = 2;
+        /// The number of logs for which memory is set aside. If splits make more, they share it.
+        log_tails: u64 = 4;
     }
 }

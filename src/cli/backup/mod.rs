@@ -111,6 +111,10 @@ struct Restore {
     /// workflows.
     #[arg(long)]
     frozen: bool,
+    /// Divide the data among all nodes in `peers`, for a cluster that one node cannot hold. Each node reads its share from the
+    /// storage when it starts.
+    #[arg(long)]
+    spread: bool,
 }
 
 #[derive(clap::Args)]
@@ -246,6 +250,10 @@ impl Verify {
     }
 }
 
+pub(super) const SPREAD: &str = " Then start all other `peers` with empty data directories.\n\
+    The data shards have not been read yet: each node rebuilds its share from the storage, and none serves until all have \
+    finished. `everstep cluster status` shows how far they are.";
+
 impl Restore {
     async fn run(self, storage: &Storage, output: Output) -> anyhow::Result<()> {
         let config = Config::load(&self.config)?;
@@ -254,15 +262,20 @@ impl Restore {
             moment: self.to,
             frozen: self.frozen,
             standby: false,
+            spread: self.spread,
         };
         let restored = backup::restore(storage, options, &config).await;
         let restored = restored.with_context(|| format!("cannot restore into {}", config.data_dir.display()))?;
         let damaged: Vec<String> = restored.damaged.iter().map(ToString::to_string).collect();
         damaged.iter().for_each(|problem| eprintln!("{problem}; it was not needed"));
         let (name, uuid, moment) = (&restored.cluster_id, &restored.uuid, format_time(restored.moment));
-        let mut text = format!("`{name}` ({uuid}) was restored as of {moment}\nStart node {}.", config.node_id);
-        if config.peers.iter().any(|peer| peer.id != config.node_id) {
+        let part = if self.spread { "The system shard of " } else { "" };
+        let mut text = format!("{part}`{name}` ({uuid}) was restored as of {moment}\nStart node {}.", config.node_id);
+        if !self.spread && config.peers.iter().any(|peer| peer.id != config.node_id) {
             text += " Once it is up, start the others with empty data directories. Until a majority runs, it only answers reads.";
+        }
+        if self.spread {
+            text += SPREAD;
         }
         if let Err(error) = &restored.recorded {
             eprintln!("warning: the standbys of this cluster cannot be told of the restore, so promote none of them: {error:#}");

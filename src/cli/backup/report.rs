@@ -80,16 +80,11 @@ pub(super) fn verified_text(verified: &Verified, rehearsed: Option<&Rehearsed>) 
     match rehearsed {
         None => {}
         Some(Err(error)) => text += &format!("  FAILED: {error:#}\n"),
-        Some(Ok(shards)) => {
-            text.extend(shards.iter().enumerate().map(|(shard, Rehearsal { index, is_compared, .. })| {
-                let compared = if *is_compared {
-                    "two snapshots give the same rows"
-                } else {
-                    "no second snapshot to compare with"
-                };
-                format!("  shard {shard} was restored up to entry {index}; {compared}\n")
-            }))
-        }
+        Some(Ok(shards)) => text.extend(shards.iter().map(|Rehearsal { shard, index, is_compared, .. }| {
+            let compared =
+                if *is_compared { "two snapshots give the same rows" } else { "no second snapshot to compare with" };
+            format!("  shard {shard} was restored up to entry {index}; {compared}\n")
+        })),
     }
     text
 }
@@ -99,7 +94,7 @@ pub(super) fn verified_json(verified: &Verified, rehearsed: Option<&Rehearsed>) 
     json["objects"] = verified.objects.into();
     json["problems"] = problems_json(&verified.problems);
     json["whole"] = (verified.is_intact() && !matches!(rehearsed, Some(Err(_)))).into();
-    let shard = |shard: &Rehearsal| json!({ "index": shard.index, "digest": hex::encode(&shard.digest), "compared": shard.is_compared });
+    let shard = |shard: &Rehearsal| json!({ "shard": shard.shard, "index": shard.index, "digest": hex::encode(&shard.digest), "compared": shard.is_compared });
     match rehearsed {
         None => {}
         Some(Ok(shards)) => json["restored"] = shards.iter().map(shard).collect(),

@@ -234,7 +234,8 @@ pub(super) async fn wait(
             if done(status) {
                 return Ok(());
             }
-            let lines: Vec<String> = status.shards.iter().filter_map(progress).collect();
+            let lines: Vec<String> =
+                status.shards.iter().filter_map(progress).chain(everstep_cluster::splits::progress(status)).collect();
             lines
                 .iter()
                 .filter(|line| !printed.contains(line))

@@ -18,6 +18,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
 mod audit;
+mod capacity;
 mod change;
 mod recover;
 mod scrub;
@@ -72,6 +73,12 @@ enum Command {
     ///
     /// The cluster then places its voters to reach the goal, and refuses to remove a node that the goal needs.
     Survive(survive::Survive),
+    /// Split data shards while the cluster runs, until there are so many.
+    ///
+    /// Each shard pauses briefly, which clients see as latency. Shards cannot be merged again.
+    Shards(capacity::Shards),
+    /// Choose whether only a shard's voters store it, or all nodes.
+    Replicas(capacity::Replicas),
     /// Stop all writes, so that a standby can be promoted without losing any. Reads go on.
     Seal(seal::Seal),
     /// Accept writes again after `seal`. Refused if a standby has been promoted.
@@ -88,7 +95,7 @@ enum Command {
     /// Check that each shard's replicas hold the same data, while the cluster runs. Exits with code 2 if replicas
     /// differ or cannot be read.
     Scrub(scrub::Scrub),
-    /// Turn the last surviving node into a single-node cluster. Data that only the other nodes had is lost.
+    /// Make a cluster of the nodes that have survived the loss of a quorum. Data that only the other nodes had is lost.
     Recover(recover::Recover),
     /// Make open workflows and schedules request again the results that they are waiting for from other shards.
     ///
@@ -145,6 +152,8 @@ pub(super) async fn run(Args { command, output }: Args) -> anyhow::Result<ExitCo
         Command::Remove(remove) => remove.run(output).await,
         Command::Replace(replace) => replace.run(output).await,
         Command::Survive(survive) => survive.run(output).await,
+        Command::Shards(shards) => return shards.run(output).await.map(|()| ExitCode::SUCCESS),
+        Command::Replicas(replicas) => replicas.run(output).await,
         Command::Seal(seal) => seal.run().await,
         Command::Unseal(unseal) => unseal.run().await,
         Command::Transfer(transfer) => transfer.run().await,

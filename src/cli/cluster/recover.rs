@@ -1,4 +1,4 @@
-//! `everstep cluster recover`: turns a cluster's last surviving node into a single-node cluster.
+//! `everstep cluster recover`: makes a cluster of the nodes that have survived the loss of a quorum.
 
 use std::path::PathBuf;
 
@@ -6,6 +6,10 @@ use anyhow::{bail, ensure, Context};
 use everstep_backup::{self as backup, Succeeded};
 use everstep_base::config::Config;
 use everstep_cluster::Recovery;
+use everstep_cluster::RecoveryPlan;
+use prost::Message;
+use proto::everstep::admin::v1::Survey;
+use std::path::Path;
 
 use crate::confirm::Confirm;
 
@@ -14,6 +18,12 @@ pub(super) struct Recover {
     /// Configuration file of the surviving node. The node must be stopped.
     #[arg(long, short = 'c', value_name = "FILE")]
     config: PathBuf,
+    /// Only write what this node has to a file, for a recovery from several nodes.
+    #[arg(long, value_name = "FILE", conflicts_with = "with")]
+    survey: Option<PathBuf>,
+    /// The surveys of all surviving nodes, including this one. Run the command with the same files on each of them.
+    #[arg(long, value_name = "FILE", num_args = 1..)]
+    with: Vec<PathBuf>,
     /// Recover a cluster with a standby although the backup storage cannot say whether that was promoted.
     #[arg(long)]
     ignore_storage: bool,
@@ -27,14 +37,28 @@ impl Recover {
         let node = config.node_id;
         let recovery = Recovery::open(&config.data_dir, node, &config.cluster_id)
             .with_context(|| format!("cannot recover node {node}"))?;
+        if let Some(path) = &self.survey {
+            fs_err::write(path, encode(recovery.survey()))?;
+            return Ok(format!("wrote the survey of node {node}: keep the node stopped, and give all surveys to `recover --with` on every surviving node"));
+        }
+        let surveys = self
+            .with
+            .iter()
+            .map(|path| read(path).with_context(|| format!("cannot read the survey {}", path.display())));
+        let plan =
+            recovery.plan(surveys.collect::<Result<_, _>>()?).with_context(|| format!("cannot recover node {node}"))?;
+        let is_alone = plan.survivors.len() == 1;
         ensure!(
-            !recovery.lost().is_empty(),
+            !is_alone || !plan.lost.is_empty(),
             "node {node} is the only node of its cluster and needs no recovery: start it"
         );
-        self.confirm.ask(&warning(node, recovery.lost(), &recovery.ends()))?;
+        ensure!(!plan.lost.is_empty(), "all nodes have survived, and need no recovery: start them");
+        self.confirm.ask(&match is_alone {
+            true => warning(node, &plan.lost, &Vec::from_iter(plan.kept.values().map(|kept| kept.last.index))),
+            false => warning_for_several(&plan),
+        })?;
         if let Some(storage) = &config.backup.storage {
-            let (uuid, seal_number) = recovery.earlier();
-            match backup::claim_for_recovery(storage, uuid, seal_number).await {
+            match backup::claim_for_recovery(storage, &recovery.survey().uuid, plan.seal_number).await {
                 Err(error) if error.is::<Succeeded>() => return Err(error),
                 Err(error) if recovery.has_standby()? && !self.ignore_storage => bail!(
                     "cannot check whether the standby was promoted: {error:#}. Try again, or stop the standby and add --ignore-storage"),
@@ -45,7 +69,11 @@ Err(error) => {
                 Ok(()) => {}
             }
         }
-        recovery.run()?;
+        let (uuid, survivors) = (plan.uuid.clone(), list(&plan.survivors));
+        recovery.run(plan)?;
+        if !is_alone {
+            return Ok(format!("node {node} belongs to the recovered cluster {uuid}. Once each of the nodes {survivors} has printed this UUID, replace their `peers` by `join` with each other's addresses, and start them"));
+        }
         Ok(format!(
             "node {node} is now a cluster of its own: remove the other nodes from its `peers`, start it, and add new nodes with `join`"
         ))
@@ -54,16 +82,45 @@ Err(error) => {
 
 /// Returns the confirmation prompt's warning about the data that a recovery may lose.
 fn warning(node: u64, lost: &[u64], ends: &[u64]) -> String {
-    let lost = lost.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
-    let ends = ends.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
+    let (lost, ends) = (list(lost), list(ends));
     format!(
         "Node {node} will continue without the nodes {lost}.\n\
          Changes that they acknowledged and node {node} has not received are lost: the newest starts, signals and results,\n\
          and more if node {node} was down or cut off before.\n\
          The other nodes can never return with their data. If one of them still has its data, compare first: the logs of node {node}\n\
-         end at the entries {ends} (system shard, shard 1 and so on). Recover the node whose logs end highest.\n\
+         end at the entries {ends} (system shard, then the data shards). Recover the node whose logs end highest.\n\
          The data gets this version's format, which earlier versions may not know.\n"
     )
+}
+
+fn warning_for_several(plan: &RecoveryPlan) -> String {
+    let mut text = format!("The nodes {} will continue without the nodes {}, which can never return with their data.\nEach shard keeps its newest replica, and the others are deleted. Later changes are lost.\n", list(&plan.survivors), list(&plan.lost));
+    for (shard, kept) in &plan.kept {
+        text += &format!(
+            "  shard {shard}: node {}, up to entry {} ({} or later)\n",
+            kept.node,
+            kept.last.index,
+            backup::format_time(kept.time)
+        );
+    }
+    text
+}
+
+fn list(numbers: &[u64]) -> String {
+    numbers.iter().map(u64::to_string).collect::<Vec<_>>().join(", ")
+}
+
+/// A survey is text, so that it can be pasted between terminals. Its length comes first, which shows a cut.
+fn encode(survey: &Survey) -> String {
+    hex::encode(survey.encode_length_delimited_to_vec()) + "\n"
+}
+
+fn read(path: &Path) -> anyhow::Result<Survey> {
+    let digits = Vec::from_iter(fs_err::read(path)?.into_iter().filter(u8::is_ascii_graphic));
+    let survey = hex::decode(&digits).ok().and_then(|bytes| Survey::decode_length_delimited(bytes.as_slice()).ok());
+    survey
+        .filter(|survey| encode(survey).trim().as_bytes() == digits)
+        .context("it is cut or changed, or `recover --survey` has not written it")
 }
 
 #[cfg(test)]

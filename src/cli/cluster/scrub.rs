@@ -41,7 +41,6 @@ type Found = Result<Vec<u8>, Status>;
 impl Scrub {
     /// Compares all shards. Returns false if replicas differ or could not be read.
     pub(super) async fn run(self, output: Output) -> anyhow::Result<bool> {
-        let clients: BTreeMap<u64, _> = self.nodes.all_within(READ_TIMEOUT).await?.into_iter().collect();
         let (mut results, mut all_equal, mut any_differs) = (Vec::new(), true, false);
         let status = self.nodes.status().await?;
         ensure!(
@@ -53,11 +52,15 @@ impl Scrub {
             let started = Instant::now();
             // Reading the previous shard may have taken hours, so this shard's leader and commit index are read again.
             let latest = self.nodes.status().await?;
-            let shard = latest.shards.iter().find(|latest| latest.shard == shard.shard).unwrap_or(shard);
+            let Some(shard) = latest.shards.iter().find(|latest| latest.shard == shard.shard) else {
+                bail!("shard {} was split meanwhile: run the command again", shard.shard);
+            };
+            let mut clients = BTreeMap::from_iter(self.nodes.all_within(READ_TIMEOUT).await?);
+            clients.retain(|node, _| shard.shard == 0 || !latest.replicas_on_voters || shard.voters.contains(node));
             // A frozen node costs a timeout, so one that was not read is asked again only once it is up.
             unread.retain(|id| !latest.nodes.iter().any(|node| node.node_id == *id && node.up));
             let found = compare(shard, &clients, &unread).await?;
-            unread = found.iter().filter(|(_, found)| found.is_err()).map(|(node, _)| *node).collect();
+            unread.extend(found.iter().filter(|(_, found)| found.is_err()).map(|(node, _)| *node));
             let (is_equal, text) = verdict(&found);
             output.step(&format!("shard {}: {text} ({:.1} s)", shard.shard, started.elapsed().as_secs_f64()))?;
             results.push(json!({ "shard": shard.shard, "equal": is_equal, "result": text }));

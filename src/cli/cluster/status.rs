@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use everstep_backup::format_time;
 use everstep_base::version;
+use everstep_cluster::splits;
 use everstep_cluster::{failover, now, problems, survival, NodeState};
 use proto::everstep::admin::v1::{BackupStatus, ClusterStatusResponse, NodeStatus, ShardStatus};
 use serde_json::{json, Value};
@@ -20,6 +21,9 @@ pub(super) fn to_json(status: &ClusterStatusResponse) -> Value {
         "nodes": status.nodes.iter().map(node_json).collect::<Vec<_>>(),
         "shards": status.shards.iter().map(shard_json).collect::<Vec<_>>(),
         "problems": problems(status),
+        "advice": splits::advice(status),
+        "replicas": if status.replicas_on_voters { "voters" } else { "all" },
+        "split": splits::progress(status),
         "frozen": status.frozen,
         "sealed": status.sealed,
         "standby": standby::to_json(status),
@@ -67,6 +71,7 @@ fn node_json(node: &NodeStatus) -> Value {
             "flushed": replica.flushed,
             "snapshot": replica.snapshot,
             "purged": replica.purged,
+            "bytes": replica.bytes,
             "stopped": replica.stopped,
             "failed_entry": replica.failed.as_ref().map(|failed| json!({
                 "index": failed.index,
@@ -90,6 +95,7 @@ fn shard_json(shard: &ShardStatus) -> Value {
         "preferred_leader": shard.preferred_leader,
         "first_slot": shard.first_slot,
         "slots": shard.slots,
+        "bytes": shard.bytes,
         "replicas": shard.replicas.iter().map(|replica| json!({
             "node": replica.node_id,
             "up": replica.up,
@@ -137,7 +143,7 @@ pub(super) fn to_table(status: &ClusterStatusResponse) -> String {
         table(&nodes),
         table(&shards),
         failover::role(status).map(|role| role + "\n").unwrap_or_default() + &survival::summary(status),
-        backup(status) + &lease(status) + &without_join(status),
+        backup(status) + &lease(status) + &without_join(status) + &capacity(status),
         quarantined(status),
         problem_list(&problems(status))
     )
@@ -181,6 +187,11 @@ fn round_trips(status: &ClusterStatusResponse, from: &NodeStatus) -> String {
     let to_up =
         from.round_trips.iter().filter(|to| status.nodes.iter().any(|node| node.node_id == to.node_id && node.up));
     to_up.map(|to| format!("{}: {:.1}", to.node_id, to.micros as f64 / 1000.0)).collect::<Vec<_>>().join(", ")
+}
+
+fn capacity(status: &ClusterStatusResponse) -> String {
+    let split = splits::progress(status).map(|what| format!("Splitting: {what}."));
+    split.into_iter().chain(splits::advice(status)).flat_map(|line| ["\n".into(), line]).collect()
 }
 
 fn quarantined(status: &ClusterStatusResponse) -> String {

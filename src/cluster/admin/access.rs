@@ -32,13 +32,18 @@ pub(crate) async fn update_led_shards(server: &Server) {
 
 fn missing_op(server: &Server, shard: u32) -> Option<Kind> {
     let directory = &server.directory;
-    let (system, own) = (directory.access(), tables::shard_row(&directory.local(shard)?).ok()?.access);
+    let row = tables::shard_row(&directory.local(shard)?).ok().filter(|row| !row.access.is_retired)?;
+    let (system, own) = (directory.access(), row.access);
     if own.seal_number < system.seal_number {
         return Some(Kind::SealShard(SealShard { number: system.seal_number, ..Default::default() }));
+    }
+    // A shard that had retired for a split has refused the recovery's own `Resync`.
+    if row.lost_at < directory.cluster()?.recovered && directory.read_only().is_none() {
+        return Some(Kind::Resync(Default::default()));
     }
     if own.slots.is_some() || !directory.format().has(Rule::SlotRanges) || directory.read_only().is_some() {
         return None;
     }
-    let range = directory.slot_ranges().into_iter().find(|range| range.shard == shard)?;
+    let range = directory.rows().ranges.iter().copied().find(|range| range.shard == shard)?;
     Some(Kind::AssignSlots(AssignSlots { first_slot: range.first_slot, last_slot: range.last_slot }))
 }

@@ -43,6 +43,21 @@ impl BackupSource {
         Self { server, audit }
     }
 
+    /// Commits a Tick, so that every later entry has a later time. Returns its index if it has fired nothing.
+    async fn tick(&self, shard: u32) -> Result<Option<u64>, Status> {
+        let (tick, deadline) = (Op { kind: Some(op::Kind::Tick(Tick { max: 1 })) }, Instant::now() + REQUEST_TIMEOUT);
+        let ticked = self.server.router.propose(Target::Shard(shard), tick, deadline).await.map_err(unavailable)?;
+        let fired = match ticked.answer.kind {
+            Some(answer::Kind::Tick(tick)) => tick.fired > 0 || tick.more,
+            Some(answer::Kind::Reject(reject)) if ticked.index == 0 => {
+                return Err(Status::failed_precondition(reject.message))
+            }
+            _ => true,
+        };
+        self.server.router.wait_applied(shard, ticked.index, deadline).await.map_err(unavailable)?;
+        Ok((!fired).then_some(ticked.index))
+    }
+
     fn group(&self, shard: u32) -> Result<Arc<Group>, Status> {
         let group = self.server.groups.group(shard);
         group.ok_or_else(|| Status::failed_precondition(format!("shard {shard} is not on this node")))
@@ -91,23 +106,16 @@ impl Source for BackupSource {
     async fn copy_log(&self, request: Request<CopyLogRequest>) -> Result<Response<Parts<LogPart>>, Status> {
         let CopyLogRequest { shard, from } = request.into_inner();
         let group = self.group(shard)?;
-        // Commit a Tick to advance the shard's time, so that every entry committed after this copy has a later time.
-        let tick = Op { kind: Some(op::Kind::Tick(Tick { max: 1 })) };
-        let deadline = Instant::now() + REQUEST_TIMEOUT;
         group.log_hold().lease(from.saturating_sub(1));
-        let ticked = self.server.router.propose(Target::Shard(shard), tick, deadline).await.map_err(unavailable)?;
-        let fired = match ticked.answer.kind {
-            Some(answer::Kind::Tick(tick)) => tick.fired > 0 || tick.more,
-            Some(answer::Kind::Reject(reject)) if ticked.index == 0 => {
-                return Err(Status::failed_precondition(reject.message))
-            }
-            _ => true,
-        };
-        self.server.router.wait_applied(shard, ticked.index, deadline).await.map_err(unavailable)?;
+        let idle_tick = if self.server.directory.is_retired(shard) { None } else { self.tick(shard).await? };
         let rows = group.read_view();
-        let (last, time) = (rows.applied().map_err(internal)?, tables::shard_time(&rows).map_err(internal)?);
+        let (last, row) = (rows.applied().map_err(internal)?, tables::shard_row(&rows).map_err(internal)?);
         let end = last.map_or(0, |last| last.index) + 1;
-        let is_idle = !fired && from == ticked.index && end == from + 1;
+        // No later entry changes a retired shard, not even at the same time.
+        let (time, is_idle) = (row.time + i64::from(row.access.is_retired), idle_tick == Some(from) && end == from + 1);
+        if row.access.is_retired && end <= from {
+            return Ok(Response::new(futures::stream::iter([Ok(LogPart { time, ..LogPart::default() })]).boxed()));
+        }
         let (parts, queue) = mpsc::channel(QUEUE_MAX);
         tokio::spawn(async move {
             if let Err(status) =

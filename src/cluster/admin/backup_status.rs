@@ -20,9 +20,11 @@ impl Server {
     }
 
     /// Returns whether a shard's log should be backed up ahead of schedule, because its entries would not be retained
-    /// until the next regular copy.
+    /// until the next regular copy, or because a split waits for them.
     pub fn has_much_log_to_copy(&self) -> bool {
         self.groups.has_much_log_to_copy()
+            || self.latest_statuses().iter().any(|node| node.has_much_log_to_copy)
+            || self.backup_status().is_some_and(|status| (status.splits as usize) < self.directory.rows().splits.len())
     }
 
     pub(crate) fn backup_status(&self) -> Option<BackupStatus> {

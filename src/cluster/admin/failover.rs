@@ -4,6 +4,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use crate::{Consistency, FetchError, Target};
 use everstep_base::boxed;
 use everstep_storage::identity::Note;
 use everstep_storage::StoreError;
@@ -11,6 +12,7 @@ use futures::future::{join_all, try_join_all};
 use proto::everstep::admin::v1::{
     ClusterStatusResponse, FencingStatus, PromoteStandbyRequest, PromoteStandbyResponse, StandbyStatus,
 };
+use proto::everstep::read::v1::GetShard;
 use statemachine::op::op::Kind;
 use statemachine::op::SealShard;
 use statemachine::standby::{Stage, Standby};
@@ -95,7 +97,17 @@ impl Server {
 
     /// Returns the seal number of the primary if all of this standby's shards have replayed that seal.
     pub fn primary_seal(&self) -> Option<u32> {
-        let number = |shard| primary_seal_number(&self.directory.local(shard)?).ok()?;
+        let number = |shard| match self.directory.local(shard) {
+            Some(rows) => primary_seal_number(&rows).ok()?,
+            None => {
+                self.links
+                    .latest(self.directory.leader_of(shard)?)?
+                    .replicas
+                    .iter()
+                    .find(|its| its.shard == shard)?
+                    .primary_seal
+            }
+        };
         let of_system = number(SYSTEM_SHARD).filter(|number| number % 2 == 1)?;
         self.shards().all(|shard| number(shard) == Some(of_system)).then_some(of_system)
     }
@@ -103,6 +115,17 @@ impl Server {
     /// Returns the system shard's standby row as this node has it.
     pub fn standby(&self) -> Option<Standby> {
         tables::standby(&self.directory.local(SYSTEM_SHARD)?).ok()?
+    }
+
+    /// Reads the standby row of any shard.
+    #[boxed]
+    pub async fn standby_of(
+        &self,
+        shard: u32,
+        consistency: Consistency,
+        deadline: Instant,
+    ) -> Result<Option<Standby>, FetchError> {
+        Ok(self.router.fetch(Target::Shard(shard), GetShard {}, consistency, deadline).await?.standby)
     }
 
     pub(crate) fn standby_status(&self) -> Option<StandbyStatus> {
@@ -197,7 +220,7 @@ impl Server {
     }
 }
 
-fn primary_seal_number(rows: &dyn Kv) -> Result<Option<u32>, Fault> {
+pub(crate) fn primary_seal_number(rows: &dyn Kv) -> Result<Option<u32>, Fault> {
     tables::standby(rows)?.map(|row| Ok(ShardRow::decode(&row.shard_row)?.access.seal_number)).transpose()
 }
 

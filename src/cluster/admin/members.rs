@@ -40,6 +40,7 @@ impl AdminService {
         };
         Ok(admin::GreetResponse {
             hashes: self.server.shards().filter(|_| request.wants_hashes).filter_map(hashes).collect(),
+            split_shards: rows.splits.iter().filter(|_| request.wants_hashes).map(|split| split.parent).collect(),
             opening: cluster.is_none() && self.server.is_opening(),
             cluster_id: cluster.map(|cluster| cluster.cluster_id.clone()).unwrap_or_default(),
             known: rows.nodes.contains(&node),
@@ -107,9 +108,11 @@ impl AdminService {
         }
         self.checked(|rows, status| membership::draining(rows, status, node_id)).await?;
         self.commit(Kind::DrainNode(DrainNode { node_id, draining: true })).await?;
-        let shards: Vec<u32> = self.server.shards().collect();
+
         let leads_none = || {
-            shards.iter().all(|&shard| self.server.directory.leader_of(shard).is_some_and(|leader| leader != node_id))
+            self.server
+                .shards()
+                .all(|shard| self.server.directory.leader_of(shard).is_some_and(|leader| leader != node_id))
         };
         let later = "the node still leads some shards; their leaderships will move once other nodes have caught up";
         Ok(self.wait(leads_none, later).await)
@@ -170,7 +173,7 @@ impl AdminService {
 
     /// Runs `check` on the membership rows and the cluster's status. If `check` refuses because nodes seem to be down,
     /// retries for up to `DOWN_AFTER`.
-    async fn checked<T>(
+    pub(super) async fn checked<T>(
         &self,
         check: impl Fn(&Rows, &admin::ClusterStatusResponse) -> Result<T, Objection>,
     ) -> Result<T, Status> {

@@ -3,6 +3,7 @@
 pub(crate) mod access;
 pub(crate) mod backup_source;
 mod backup_status;
+mod capacity;
 mod digests;
 pub mod failover;
 mod faults;

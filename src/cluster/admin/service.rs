@@ -112,6 +112,8 @@ serve! {
         drain_node(DrainNodeRequest) -> ChangeResponse;
         transfer_leader(TransferLeaderRequest) -> ChangeResponse;
         set_survival(SetSurvivalRequest) -> ChangeResponse;
+        set_replicas(SetReplicasRequest) -> ChangeResponse;
+        split_shards(SplitShardsRequest) -> SplitShardsResponse;
         seal_cluster(SealClusterRequest) -> ChangeResponse;
         promote_standby(PromoteStandbyRequest) -> PromoteStandbyResponse;
         switch_format(SwitchFormatRequest) -> ChangeResponse;

@@ -143,7 +143,17 @@ impl Server {
 
     /// Returns the shard's voters that do not respond.
     fn missing(&self, shard: u32) -> BTreeSet<u64> {
-        let voters = self.groups.group(shard).map(|group| group.status().voters).unwrap_or_default();
+        let voters = match self.directory.replica(shard) {
+            Some(group) => group.status().voters,
+            None => self
+                .directory
+                .rows()
+                .placements
+                .get(&shard)
+                .into_iter()
+                .flat_map(|place| place.voters.clone())
+                .collect(),
+        };
         self.alarms.borrow().silent_nodes().intersection(&voters).copied().collect()
     }
 }

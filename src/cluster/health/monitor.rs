@@ -59,7 +59,8 @@ fn find_alarms(server: &Server, own: &NodeStatus, others: &[NodeStatus]) -> BTre
         own.broken_links.iter().filter(|link| !link.via.is_empty()).map(|link| Alarm::RelayedNode(link.node_id)),
     );
     // A replica without voters is not part of the shard yet.
-    for replica in own.replicas.iter().filter(|replica| !replica.voters.is_empty()) {
+    let is_used = |shard| server.directory.replica(shard).is_some() && !server.directory.rows().is_split(shard);
+    for replica in own.replicas.iter().filter(|replica| !replica.voters.is_empty() && is_used(replica.shard)) {
         if replica.leader == 0 || found.contains(&Alarm::SilentNode(replica.leader)) {
             found.insert(Alarm::LeaderlessShard(replica.shard));
         }

@@ -83,7 +83,13 @@ pub fn problems(status: &ClusterStatusResponse) -> Vec<String> {
     problems.extend(broken_links(status));
     problems.extend(status.shards.iter().filter_map(|shard| divergence::problem(shard.shard, &status.nodes)));
     let leaderless = status.shards.iter().filter(|shard| shard.leader == 0);
-    problems.extend(leaderless.map(|shard| format!("{} has no leader", shard_name(shard.shard))));
+    problems.extend(leaderless.map(|shard| match shard.target.first().filter(|_| shard.from_backup) {
+        Some(node) => format!(
+            "shard {} waits for node {node} to rebuild it from the backup; that node's log has the progress",
+            shard.shard
+        ),
+        None => format!("{} has no leader", shard_name(shard.shard)),
+    }));
     if status.cluster_id.is_empty() {
         problems.push("the cluster is not bootstrapped yet".into());
     }

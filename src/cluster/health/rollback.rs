@@ -127,7 +127,11 @@ impl Server {
     /// Writes a new timestamp. The other nodes learn of it only once it is on disk.
     pub(crate) async fn write_uptime(&self) {
         let is_confirmed = self.directory.cluster().is_some()
-            && self.shards().all(|shard| self.groups.group(shard).is_some_and(|group| group.unconfirmed().is_none()));
+            && self.shards().all(|shard| {
+                self.groups
+                    .group(shard)
+                    .map_or_else(|| !self.groups.has_data(shard), |group| group.unconfirmed().is_none())
+            });
         let is_member = |node: &u64| !is_confirmed || self.directory.peers.node(*node).is_some();
         let mut next = {
             let (mut others, mut own) = (self.uptimes.others.lock(), self.uptimes.own.lock());

@@ -62,6 +62,9 @@ impl Server {
         let round_trip = |state::Node { node_id, .. }| {
             Some(admin::RoundTrip { node_id, micros: micros(self.round_trips.to(node_id)?) })
         };
+        // A group that is being dropped must not look like one that has failed.
+        let is_kept = |group: &Arc<Group>| self.groups.group(group.shard()).is_some_and(|now| Arc::ptr_eq(&now, group));
+        let if_kept = |group: Arc<Group>| Some(replica(&group, &self.undecided)).filter(|_| is_kept(&group));
         admin::NodeStatus {
             peer_address: metadata.node.peer_address.clone(),
             api_address: metadata.node.api_address.clone(),
@@ -69,13 +72,15 @@ impl Server {
             version: version::VERSION.into(),
             commit: version::commit().into(),
             started: metadata.started,
-            replicas: self.groups.groups().iter().map(|group| replica(group, &self.undecided)).collect(),
+            replicas: self.groups.groups().into_iter().filter_map(if_kept).collect(),
             draining: self.draining.is_set(),
 
             pid: std::process::id(),
             chaos: metadata.chaos,
             format: Format::NEWEST.number(),
             disk_free_bytes: self.groups.disk_free_bytes(),
+            disk_reserve_bytes: self.groups.resources().config.disk_reserve_bytes,
+            has_much_log_to_copy: self.groups.has_much_log_to_copy(),
             log_sync_micros: micros(self.groups.log_sync_time()),
             round_trips: self.directory.peers.nodes().into_iter().filter_map(round_trip).collect(),
             backup: self.backup_status(),
@@ -100,6 +105,16 @@ impl Server {
         self.merge(nodes, QUARANTINED_MAX)
     }
 
+    /// Returns the status of the whole cluster from the nodes' latest answers.
+    pub(crate) fn latest_status(&self) -> admin::ClusterStatusResponse {
+        let of = |state::Node { node_id, .. }| match self.links.latest(node_id) {
+            _ if node_id == self.directory.this_node() => self.node_status(),
+            Some(status) => admin::NodeStatus::clone(&status),
+            None => admin::NodeStatus { node_id, ..Default::default() },
+        };
+        self.merge(self.directory.peers.nodes().into_iter().map(of).collect(), 0)
+    }
+
     pub(super) fn merge(
         &self,
         mut nodes: Vec<admin::NodeStatus>,
@@ -112,12 +127,19 @@ impl Server {
             node.kept_drained = member.is_some_and(|member| member.draining);
         }
         let mut slots: BTreeMap<u32, (u32, u32)> = BTreeMap::new();
-        for range in self.directory.slot_ranges() {
+        for range in &rows.ranges {
             let entry = slots.entry(range.shard).or_insert((range.first_slot, 0));
             entry.1 += range.last_slot - range.first_slot + 1;
         }
         let (quarantined_count, quarantined) = self.directory.known_quarantines(&nodes, quarantined_max);
+        let (retired_shards, shards) =
+            shards(&nodes, &slots, &rows).into_iter().partition(|shard| rows.is_split(shard.shard));
         admin::ClusterStatusResponse {
+            retired_shards,
+            replicas_on_voters: rows.replicas_on_voters,
+            splits: rows.splits.clone(),
+            planned_split: rows.planned_split.clone(),
+            wanted_shards: rows.wanted_shards,
             quarantined,
             quarantined_count,
             frozen: self.directory.read_only() == Some(ReadOnly::Frozen),
@@ -127,7 +149,7 @@ impl Server {
             standby: self.standby_status(),
             survival: Some(rows.survival.clone()),
             cluster_id: self.directory.cluster().map(|cluster| cluster.cluster_id.clone()).unwrap_or_default(),
-            shards: shards(&nodes, &slots, &rows),
+            shards,
             nodes,
             answered_by: self.directory.this_node(),
             format: self.directory.format().number(),
@@ -191,6 +213,9 @@ fn replica(group: &Group, undecided: &Undecided) -> admin::ReplicaStatus {
     let first = (status.is_leader && totals.quarantined > 0).then(|| tables::quarantines(&rows, None, QUARANTINED_MAX));
     admin::ReplicaStatus {
         quarantined: totals.quarantined,
+        bytes: group.store().file_bytes(),
+        has_foreign_rows: group.store().has_foreign_rows(),
+        primary_seal: crate::failover::primary_seal_number(&rows).ok().flatten(),
         first_quarantined: first.and_then(Result::ok).unwrap_or_default(),
         time_zones: statemachine::time_zones::rows::edition(&rows).ok().flatten(),
         refused_entries: totals.refused_entries,
@@ -232,6 +257,11 @@ fn shards(nodes: &[admin::NodeStatus], slots: &BTreeMap<u32, (u32, u32)>, rows: 
             views.entry(replica.shard).or_default().push((node.node_id, replica));
         }
     }
+    if !rows.ranges.is_empty() {
+        // A node may still have a replica of a dropped shard, and all replicas of another may be down.
+        let known = rows.shards().into_iter().chain(rows.placements.keys().copied());
+        views = known.map(|shard| (shard, views.get(&shard).cloned().unwrap_or_default())).collect();
+    }
     let statuses = views.into_iter().map(|(shard, replicas)| shard_status(shard, &replicas, nodes, slots));
     statuses.map(|shard| with_place(shard, rows)).collect()
 }
@@ -241,6 +271,12 @@ fn with_place(mut shard: admin::ShardStatus, rows: &Rows) -> admin::ShardStatus 
         Some(place) => {
             shard.settled = place.settled == place.version;
             shard.target.clone_from(&place.voters);
+            shard.from_backup = place.from_backup;
+            if shard.voters.is_empty() {
+                shard.voters.clone_from(&place.voters);
+                shard.replicas =
+                    place.voters.iter().map(|&node_id| admin::ShardReplica { node_id, ..Default::default() }).collect();
+            }
             shard.preferred_leader = place.preferred_leader;
         }
         None => shard.settled = true,
@@ -278,6 +314,7 @@ fn shard_status(
         voters: best.voters.clone(),
         first_slot,
         slots: slot_count,
+        bytes: best.bytes,
         ..Default::default()
     }
 }

@@ -9,12 +9,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::Rows;
 use everstep_base::{boxed, periodic};
+use everstep_raft::Leadership;
 use tokio::time::{sleep_until, Instant};
 
 use crate::health::liveness::votes_in_time;
 use crate::routing::callers::MainCaller;
-use crate::{Server, SYSTEM_SHARD};
+use crate::Server;
 
 const BALANCE_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a shard stays where it is after its callbacks or Nexus requests have not ended in time.
@@ -76,6 +78,7 @@ pub async fn balance(server: Arc<Server>) {
             continue;
         }
         let mut shards = read_shards(&server, &callers);
+        limit_following(&mut shards, &server.directory.rows());
         busy_until.retain(|_, until| Instant::now() < *until);
         shards
             .iter_mut()
@@ -102,11 +105,28 @@ pub async fn balance(server: Arc<Server>) {
     }
 }
 
+/// Lets leaderships follow clients only up to one and a half times a node's share, unless every node has all shards anyway.
+fn limit_following(shards: &mut [Shard], rows: &Rows) {
+    if shards.iter().all(|shard| rows.nodes.iter().all(|&node| rows.needs_replica(node, shard.shard))) {
+        return;
+    }
+    let (most, leaders) =
+        ((shards.len() * 3 / 2).div_ceil(rows.nodes.len()), Vec::from_iter(shards.iter().map(|shard| shard.leader)));
+    for Shard { leader, wanted, .. } in shards {
+        let led = leaders.iter().filter(|other| *other == wanted).count() + usize::from(leader != wanted);
+        wanted.take_if(|_| led > most);
+    }
+}
+
 fn read_shards(server: &Server, callers: &BTreeMap<u32, MainCaller>) -> Vec<Shard> {
     let rows = server.directory.rows();
     let eligible = &server.up_nodes() - &rows.avoided();
-    let data = server.groups.groups().into_iter().filter(|group| group.shard() != SYSTEM_SHARD);
-    data.map(|group| {
+    let data = server.directory.data_shards().into_iter();
+    data.map(|shard| {
+        let Some(group) = server.directory.replica(shard) else {
+            let Leadership { term, leader } = *server.directory.leadership(shard).borrow();
+            return Shard { shard, term, leader, followers: Vec::new(), wanted: None };
+        };
         let status = group.status();
         let welcome = |node: u64| status.voters.contains(&node) && eligible.contains(&node) && !server.is_far(node);
         let has_same_rank = |node: u64| rows.leader_rank(node) == rows.leader_rank(server.directory.this_node());

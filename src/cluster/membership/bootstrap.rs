@@ -14,20 +14,23 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::replicas;
 use bytes::Bytes;
 use everstep_base::boxed;
+use everstep_base::simulation::{self, Safeguard};
 use everstep_raft::{Group, OpenError, Origin};
 use everstep_storage::identity::Note;
 use everstep_storage::StoreError;
 use futures::future::try_join_all;
 use proto::temporal::api::workflowservice::v1::RegisterNamespaceRequest;
 use rand::RngCore;
+use statemachine::split::layout;
 use statemachine::{op, state, tables, Format, Rule};
 use tokio::time::{sleep, timeout, Instant};
 
 use super::{founding, origin, Admission};
 use crate::admin::{access, time_zones};
-use crate::{health, RouteError, Server, SlotMap, Target, SYSTEM_SHARD};
+use crate::{health, RouteError, Server, Target, SYSTEM_SHARD};
 
 /// How long a Raft group may be leaderless before any voter initializes it, instead of only its designated first voter.
 const INITIALIZE_AFTER: Duration = Duration::from_millis(1500);
@@ -73,7 +76,7 @@ pub enum BootstrapError {
     Read(#[from] statemachine::Fault),
 }
 
-/// Returns when this node has a replica of every shard, every shard has a leader, and the first namespaces exist.
+/// Returns when this node has its replicas, every shard has a leader, and the first namespaces exist.
 #[boxed]
 pub async fn bootstrap(server: &Arc<Server>, plan: &Bootstrap) -> Result<(), BootstrapError> {
     let earlier = origin::load(server, plan).await?;
@@ -97,25 +100,26 @@ pub async fn bootstrap(server: &Arc<Server>, plan: &Bootstrap) -> Result<(), Boo
     if let Some(cluster) = stored(server)? {
         check(&cluster, plan)?;
         // The stored record names the data shards, so all shards can elect their leaders at the same time.
-        start_data_shards(server, cluster.data_shards, plan).await?;
+        start_data_shards(server, plan).await?;
     }
-    let mut found = pin!(async {
-        wait_for_leader(server, &system, plan).await?;
+    let mut recorded = pin!(async {
+        wait_for_leader(server, SYSTEM_SHARD, plan).await?;
         wait_for_cluster(server, &system, plan).await
     });
     let cluster = tokio::select! {
-        cluster = &mut found => cluster?,
+        cluster = &mut recorded => cluster?,
         admitted = wait_for_admission(server, plan), if server.directory.peers.identity().origin().uuid.is_none() => {
             origin::store(server, plan, admitted?).await?;
-            found.await?
+            recorded.await?
         }
     };
     check(&cluster, plan)?;
     origin::learn_uuid(server, plan, &cluster).await?;
-    start_data_shards(server, cluster.data_shards, plan).await?;
+    start_data_shards(server, plan).await?;
+    server.tasks.spawn("replicas", replicas::keep(server.clone()));
     put_node(server, plan).await?;
-    for group in server.groups.groups() {
-        wait_for_leader(server, &group, plan).await?;
+    for shard in server.directory.data_shards() {
+        wait_for_leader(server, shard, plan).await?;
     }
     // The first requests to a new cluster must not meet the built-in time zones. The loop reports and retries a failure.
     tokio::time::timeout(PROPOSE_TIMEOUT, time_zones::update_led_shards(server)).await.ok();
@@ -236,17 +240,23 @@ fn check(cluster: &state::Cluster, plan: &Bootstrap) -> Result<(), BootstrapErro
     Err(BootstrapError::OtherCluster { found: cluster.cluster_id.clone(), configured: plan.cluster_id.clone() })
 }
 
-async fn start_data_shards(server: &Arc<Server>, data_shards: u32, plan: &Bootstrap) -> Result<(), BootstrapError> {
-    server.groups.set_shard_count(data_shards + 1);
-    try_join_all((1..=data_shards).map(|shard| async move {
+async fn start_data_shards(server: &Arc<Server>, plan: &Bootstrap) -> Result<(), BootstrapError> {
+    replicas::start_all(server).await?;
+    let mut own = server.directory.data_shards();
+    own.retain(|shard| first_voter(*shard, plan) == Some(server.directory.this_node()));
+    try_join_all(own.into_iter().map(|shard| found(server, shard, plan))).await.map(drop)
+}
+
+/// Makes the founding nodes the first voters of a shard. A shard with a placement exists already, even if this node has no
+/// log of it.
+async fn found(server: &Arc<Server>, shard: u32, plan: &Bootstrap) -> Result<(), BootstrapError> {
+    let rows = server.directory.rows();
+    if simulation::omits(Safeguard::SingleFounding) {
         server.start_shard(shard).await?;
-        if first_voter(shard, plan) == Some(server.directory.this_node()) {
-            server.groups.initialize(shard, plan.voters.clone()).await?;
-        }
-        Ok::<_, BootstrapError>(())
-    }))
-    .await?;
-    Ok(())
+    } else if rows.placements.contains_key(&shard) || rows.is_split(shard) || server.groups.group(shard).is_none() {
+        return Ok(());
+    }
+    Ok(server.groups.initialize(shard, plan.voters.clone()).await?)
 }
 
 /// Returns the node that initializes a group and so becomes its first leader. Groups are spread over all voters.
@@ -257,19 +267,22 @@ fn first_voter(shard: u32, plan: &Bootstrap) -> Option<u64> {
 
 /// Waits until the Raft group has a leader. Initializes the group if this node is its designated first voter, or if no
 /// leader appears within `INITIALIZE_AFTER`.
-async fn wait_for_leader(server: &Arc<Server>, group: &Arc<Group>, plan: &Bootstrap) -> Result<(), BootstrapError> {
-    let shard = group.shard();
+async fn wait_for_leader(server: &Arc<Server>, shard: u32, plan: &Bootstrap) -> Result<(), BootstrapError> {
     if first_voter(shard, plan) == Some(server.directory.this_node()) {
-        server.groups.initialize(shard, plan.voters.clone()).await?;
+        found(server, shard, plan).await?;
     }
-    let mut leadership = group.leadership();
+    let mut leadership = server.directory.leadership(shard);
     loop {
+        if server.groups.group(shard).is_none() && server.directory.leader_of(shard).is_none() {
+            // The statuses name the leaders.
+            server.status().await;
+        }
         let led = leadership.wait_for(|now| now.leader.is_some());
-        if timeout(INITIALIZE_AFTER, led).await.is_ok() {
+        if timeout(INITIALIZE_AFTER, led).await.is_ok() || server.directory.rows().is_split(shard) {
             return Ok(());
         }
         if plan.voters.contains(&server.directory.this_node()) {
-            server.groups.initialize(shard, plan.voters.clone()).await?;
+            found(server, shard, plan).await?;
         }
         tracing::debug!(shard, "waiting for a leader");
         check_admission_again(server, plan).await?;
@@ -331,7 +344,7 @@ fn init_cluster(server: &Server, plan: &Bootstrap, format: Format) -> op::Op {
     let own = server.metadata.node.clone();
     let others = server.directory.peers.nodes().into_iter().filter(|node| node.node_id != own.node_id);
     let nodes = std::iter::once(own.clone()).chain(others).collect();
-    let slots = SlotMap::even_ranges(plan.data_shards);
+    let slots = layout::ranges(plan.data_shards, []);
     let namespaces = first_namespaces(plan);
     let init = op::InitCluster { cluster: Some(cluster), slots, nodes, namespaces };
     op::Op { kind: Some(op::op::Kind::InitCluster(init)) }

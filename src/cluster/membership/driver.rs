@@ -18,7 +18,7 @@ use proto::everstep::admin::v1::DiskSpeed;
 use statemachine::op::{op, Op, SettleShard};
 use tokio::time::{sleep, timeout, timeout_at, Instant};
 
-use super::planner::Rows;
+use super::Rows;
 use crate::{Server, Target};
 
 /// Interval of checks while a change is under way. Changes of the rows also wake the driver.
@@ -161,7 +161,9 @@ async fn one_step(server: &Arc<Server>, group: Arc<Group>) -> bool {
     let desired = DesiredGroup { avoided: desired.avoided.union(&down).copied().collect(), ..desired };
     // A read index sends heartbeats at once.
     let heartbeats_sent = Instant::now();
-    if group.read_index().await.is_err() {
+    let Ok(index) = group.read_index().await else { return true };
+    // A majority has the shard's rows once an entry of this leader is committed.
+    if group.status().committed < Some(index) {
         return true;
     }
     let Some(step) = next(&desired, &observe(server, &group)) else { return false };
@@ -233,7 +235,7 @@ fn desired_group(rows: &Rows, shard: u32) -> Option<DesiredGroup> {
     let place = rows.placements.get(&shard)?;
     let voters: BTreeSet<u64> = place.voters.iter().copied().collect();
     Some(DesiredGroup {
-        members: rows.nodes.union(&voters).copied().collect(),
+        members: if rows.is_everywhere(shard) { &rows.nodes | &voters } else { voters.clone() },
         ranks: rows.nodes.iter().map(|&node| (node, rows.leader_rank(node))).collect(),
         shard,
         voters,

@@ -1,5 +1,7 @@
 //! Tells from a cluster's status whether its voters are where the survival goal wants them.
 
+use super::pacing::Disks;
+use super::Rows;
 use proto::everstep::admin::v1::ClusterStatusResponse;
 use statemachine::state::MemberState;
 
@@ -19,6 +21,8 @@ pub fn has_planned_voters(status: &ClusterStatusResponse) -> bool {
         locations: nodes().map(|node| (node.node_id, node.location.clone())).collect(),
         survival: status.survival.clone().unwrap_or_default(),
         voters_now: shards().map(|shard| (shard.shard, shard.voters.iter().copied().collect())).collect(),
+        slots: shards().filter(|shard| shard.slots > 0).map(|shard| (shard.shard, shard.slots)).collect(),
+        disks: Disks::of(&Rows { replicas_on_voters: status.replicas_on_voters, ..Rows::default() }, status),
         ..PlanInput::default()
     };
     shards().all(|shard| shard.settled) && plan(&input) == input.voters_now

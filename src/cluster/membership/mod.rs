@@ -6,6 +6,7 @@
 //!                                              │
 //!   planner, on the system shard's leader:     └─► chooses the voters of each shard ─► PlaceShard … FinishNode
 //!   driver, on each shard's leader:  PlaceShard ─► add learner, catch up, make voter, drop old voter ─► SettleShard
+//!   replicas, on every node:         PlaceShard ─► create the replica;  SettleShard ─► drop the replica
 //! ```
 //!
 //! Every step is computed from stored rows and the state of the Raft group, never from memory. So any node may die at
@@ -25,11 +26,16 @@ mod handshake;
 mod join;
 pub mod lifecycle;
 mod origin;
+mod pacing;
 mod plan;
 mod planner;
 pub(crate) mod recover;
+mod replicas;
 mod request_checks;
+mod rows;
+pub mod splits;
 mod superseded;
+mod survey;
 
 use std::sync::Arc;
 
@@ -40,8 +46,9 @@ pub(crate) use founding::Founders;
 pub use goal::has_planned_voters;
 pub(crate) use handshake::{greet, outnumbered};
 pub(crate) use join::join;
-pub(crate) use planner::Rows;
+pub(crate) use pacing::room_for_all;
 pub(crate) use request_checks::{draining, goal_without, removal, survival, transfer, Objection};
+pub(crate) use rows::Rows;
 use statemachine::state::{Member, MemberState};
 
 use super::Server;
@@ -51,6 +58,7 @@ pub(crate) fn keep_members(server: &Arc<Server>) {
     let tasks = &server.tasks;
     tasks.spawn("planner of members", planner::plan_members(server.clone()));
     tasks.spawn("driver of members", driver::drive(server.clone()));
+    tasks.spawn("splits", splits::retire_parents(server.clone()));
     tasks.spawn("format", format::switch_format(server.clone()));
     tasks.spawn("finder of nodes", find::find_nodes(server.clone()));
     tasks.spawn("clocks", clocks::watch_clock(server.clone()));

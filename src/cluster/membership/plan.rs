@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::pacing::Disks;
 use statemachine::state::{Loss, Survival};
 
 use crate::health::survival::Locations;
@@ -30,6 +31,13 @@ pub(super) struct PlanInput {
     pub(super) voters_now: BTreeMap<u32, BTreeSet<u64>>,
     /// Current leaders by shard. The planner prefers to move a follower's vote rather than the leader's.
     pub(super) leaders: BTreeMap<u32, u64>,
+    /// The number of each data shard's slots, which stands for its load.
+    pub(super) slots: BTreeMap<u32, u32>,
+    pub(super) disks: Disks,
+    /// For each shard, the nodes of which one has to stay until the backup has copied its log.
+    pub(super) log_holders: BTreeMap<u32, BTreeSet<u64>>,
+    /// No vote moves merely to even out the load.
+    pub(super) defers_balance: bool,
 }
 
 /// What is wrong with a set of voters. Earlier fields weigh more, and less is better.
@@ -76,8 +84,16 @@ impl PlanInput {
     }
 
     /// Returns the nodes that could become voters besides these.
-    fn spares(&self, voters: &BTreeSet<u64>) -> Vec<u64> {
-        self.eligible.difference(voters).copied().filter(|node| self.up.contains(node)).collect()
+    fn spares(&self, shard: u32, voters: &BTreeSet<u64>) -> Vec<u64> {
+        self.eligible
+            .difference(voters)
+            .copied()
+            .filter(|&node| self.up.contains(&node) && self.disks.has_room(node, shard))
+            .collect()
+    }
+
+    fn weight(&self, shard: u32) -> usize {
+        self.slots.get(&shard).map_or(1, |slots| *slots as usize)
     }
 
     fn leads(&self, shard: u32, node: u64) -> bool {
@@ -94,25 +110,30 @@ pub(super) fn plan(plan_input: &PlanInput) -> BTreeMap<u32, BTreeSet<u64>> {
         let kept: BTreeSet<u64> = voters.intersection(&plan_input.eligible).copied().collect();
         planned.insert(shard, kept);
     }
+    let mut loads = load(plan_input, &planned);
     for (&shard, before) in &plan_input.voters_now {
         let mut voters = planned.remove(&shard).unwrap_or_default();
+        let weight = if shard == SYSTEM_SHARD { 0 } else { plan_input.weight(shard) };
+        voters.iter().for_each(|node| *loads.entry(*node).or_default() -= weight);
         replace(plan_input, before, &mut voters);
-        let load = if shard == SYSTEM_SHARD { BTreeMap::new() } else { load(plan_input, &planned) };
-        let load = |node: u64| load.get(&node).copied().unwrap_or_default();
+        let load = |node: u64| loads.get(&node).copied().filter(|_| shard != SYSTEM_SHARD).unwrap_or_default();
         fill(plan_input, shard, &load, &mut voters);
         if voters == *before {
             voters = improved(plan_input, shard, &load, &voters).unwrap_or(voters);
         }
+        voters.iter().for_each(|node| *loads.entry(*node).or_default() += weight);
         if voters != *before {
             moved.insert(shard);
         }
         planned.insert(shard, voters);
     }
-    even_out(plan_input, &mut planned, &mut moved);
+    if !plan_input.defers_balance {
+        even_out(plan_input, &mut planned, &mut moved);
+    }
     planned
 }
 
-fn voter_count(plan_input: &PlanInput, shard: u32, voters: &BTreeSet<u64>) -> usize {
+pub(super) fn voter_count(plan_input: &PlanInput, shard: u32, voters: &BTreeSet<u64>) -> usize {
     let nodes = &plan_input.eligible & &(&plan_input.up | voters);
     let spreads_as_well = || plan_input.can_spread(&nodes, MANY_VOTERS) || !plan_input.can_spread(&nodes, VOTERS);
     let wants_many = match plan_input.survival.goal() {
@@ -143,7 +164,7 @@ fn fill(plan_input: &PlanInput, shard: u32, load: &dyn Fn(u64) -> usize, voters:
     let voter_count = voter_count(plan_input, shard, voters);
     while voters.len() < voter_count {
         let cost = |&node: &u64| (plan_input.flaws(&changed(voters, None, Some(node))), load(node), node);
-        let Some(node) = plan_input.spares(voters).into_iter().min_by_key(cost) else { return };
+        let Some(node) = plan_input.spares(shard, voters).into_iter().min_by_key(cost) else { return };
         voters.insert(node);
     }
     while voters.len() > voter_count {
@@ -163,7 +184,11 @@ fn improved(
     load: &dyn Fn(u64) -> usize,
     voters: &BTreeSet<u64>,
 ) -> Option<BTreeSet<u64>> {
-    let moves = plan_input.spares(voters).into_iter().flat_map(|to| voters.iter().map(move |&from| (from, to)));
+    // Nodes in one location mend the same flaws, so only the least loaded of each is tried.
+    let mut spares = plan_input.spares(shard, voters);
+    spares.sort_by_cached_key(|&node| (plan_input.locations.of(node), load(node), node));
+    spares.dedup_by_key(|node| plan_input.locations.of(*node));
+    let moves = spares.into_iter().flat_map(|to| voters.iter().map(move |&from| (from, to)));
     let moves = moves.map(|(from, to)| {
         let after = changed(voters, Some(from), Some(to));
         let harm = (plan_input.up.contains(&from), plan_input.leads(shard, from));
@@ -174,9 +199,9 @@ fn improved(
 
 fn load(plan_input: &PlanInput, planned: &BTreeMap<u32, BTreeSet<u64>>) -> BTreeMap<u64, usize> {
     let mut load: BTreeMap<u64, usize> = plan_input.eligible.iter().map(|&node| (node, 0)).collect();
-    for voters in planned.iter().filter(|(&shard, _)| shard != SYSTEM_SHARD).map(|(_, voters)| voters) {
+    for (&shard, voters) in planned.iter().filter(|(&shard, _)| shard != SYSTEM_SHARD) {
         for node in voters {
-            *load.entry(*node).or_default() += 1;
+            *load.entry(*node).or_default() += plan_input.weight(shard);
         }
     }
     load
@@ -184,23 +209,34 @@ fn load(plan_input: &PlanInput, planned: &BTreeMap<u32, BTreeSet<u64>>) -> BTree
 
 /// Moves votes from the most loaded nodes to the least loaded ones, where that adds no flaw.
 fn even_out(plan_input: &PlanInput, planned: &mut BTreeMap<u32, BTreeSet<u64>>, moved: &mut BTreeSet<u32>) {
+    // A move must narrow the difference by much, because equal shards may differ by a slot.
+    let is_worthwhile = |difference: usize, weight: usize| 2 * difference >= 3 * weight;
+    let lightest = plan_input.slots.values().min().map_or(1, |slots| *slots as usize);
+    let mut load = load(plan_input, planned);
     loop {
-        let load = load(plan_input, planned);
-        let mut pairs = Vec::new();
-        for (&from, &high) in &load {
-            let lighter = load.iter().filter(|&(to, low)| plan_input.up.contains(to) && high >= low + 2);
-            pairs.extend(lighter.map(|(&to, &low)| (Reverse(high), from, low, to)));
-        }
-        pairs.sort_unstable();
-        let found = pairs.into_iter().find_map(|(_, from, _, to)| {
+        let mut rising = Vec::from_iter(load.iter().map(|(&node, &load)| (load, node)));
+        rising.sort_unstable();
+        let mut falling = rising.clone();
+        falling.sort_by_key(|&(load, _)| Reverse(load));
+        let mut pairs = falling.into_iter().flat_map(|(high, from)| {
+            let targets = rising.iter().filter(|(_, to)| plan_input.up.contains(to));
+            targets
+                .map(move |&(low, to)| (from, to, high.saturating_sub(low)))
+                .take_while(|&(.., difference)| is_worthwhile(difference, lightest))
+        });
+        let found = pairs.find_map(|(from, to, difference)| {
             let movable = planned.iter().filter(|(&shard, voters)| {
-                shard != SYSTEM_SHARD && !moved.contains(&shard) && voters.contains(&from) && !voters.contains(&to)
+                let can_move =
+                    voters.contains(&from) && !voters.contains(&to) && shard != SYSTEM_SHARD && !moved.contains(&shard);
+                can_move && is_worthwhile(difference, plan_input.weight(shard)) && plan_input.disks.has_room(to, shard)
             });
             let after = movable.map(|(&shard, voters)| (shard, changed(voters, Some(from), Some(to))));
             let harmless = after.filter(|(shard, after)| plan_input.flaws(after) <= plan_input.flaws(&planned[shard]));
-            harmless.min_by_key(|&(shard, _)| (plan_input.leads(shard, from), shard))
+            harmless.min_by_key(|&(shard, _)| (plan_input.leads(shard, from), shard)).map(|change| (change, from, to))
         });
-        let Some((shard, voters)) = found else { return };
+        let Some(((shard, voters), from, to)) = found else { return };
+        *load.entry(from).or_default() -= plan_input.weight(shard);
+        *load.entry(to).or_default() += plan_input.weight(shard);
         planned.insert(shard, voters);
         moved.insert(shard);
     }

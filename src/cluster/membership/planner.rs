@@ -2,96 +2,25 @@
 //! voters that each shard should have), one op at a time. Once the `driver` has settled all placements, the planner
 //! marks joins and removals as finished.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::rows::{voters_of, Rows};
+use super::{pacing, splits};
 use everstep_base::periodic;
 use statemachine::op::op::Kind;
 use statemachine::op::{answer, FinishNode, Op, PlaceShard};
-use statemachine::state::{Member, MemberState, Placement, Survival};
-use statemachine::{tables, Fault, Kv};
+use statemachine::state::{Member, MemberState};
 use tokio::time::{sleep, timeout_at, Instant};
 
 use super::plan::{plan, PlanInput};
-use crate::health::survival::Locations;
 use crate::{Server, Target, SYSTEM_SHARD};
 
 /// Interval at which the planner checks whether this node has become the leader. Row changes also wake the planner.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
-
-/// Rows of the system shard about members and placements.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Rows {
-    pub(crate) nodes: BTreeSet<u64>,
-    pub(crate) members: BTreeMap<u64, Member>,
-    pub(crate) placements: BTreeMap<u32, Placement>,
-    pub(crate) data_shards: u32,
-    pub(crate) locations: Locations,
-    pub(crate) survival: Survival,
-}
-
-impl Rows {
-    pub(crate) fn read(rows: &dyn Kv) -> Result<Self, Fault> {
-        let (nodes, cluster) = (tables::nodes(rows)?, tables::cluster(rows)?.unwrap_or_default());
-        Ok(Self {
-            nodes: nodes.iter().map(|node| node.node_id).collect(),
-            locations: nodes.into_iter().map(|node| (node.node_id, node.location)).collect(),
-            members: tables::members(rows)?.into_iter().map(|member| (member.node_id, member)).collect(),
-            placements: tables::placements(rows)?.into_iter().map(|place| (place.shard, place)).collect(),
-            data_shards: cluster.data_shards,
-            survival: cluster.survival.unwrap_or_default(),
-        })
-    }
-
-    pub(crate) fn state(&self, node: u64) -> MemberState {
-        self.members.get(&node).map_or(MemberState::Active, Member::state)
-    }
-
-    /// Returns the nodes that must not lead: those that are drained or leaving.
-    pub(crate) fn avoided(&self) -> BTreeSet<u64> {
-        let avoided = |member: &&Member| member.draining || member.state() == MemberState::Leaving;
-        self.members.values().filter(avoided).map(|member| member.node_id).collect()
-    }
-
-    /// Returns the position of the node's region among those that leaders prefer. All other regions come last.
-    pub(crate) fn leader_rank(&self, node: u64) -> usize {
-        let regions = &self.survival.leader_regions;
-        regions.iter().position(|region| self.locations.region(node) == Some(region)).unwrap_or(regions.len())
-    }
-
-    fn is_settled(&self, shard: u32) -> bool {
-        self.placements.get(&shard).is_some_and(|place| place.settled == place.version)
-    }
-
-    pub(super) fn plan_input(&self, leaders: BTreeMap<u32, u64>, up: BTreeSet<u64>) -> PlanInput {
-        let leaving = self.members.values().filter(|member| member.state() == MemberState::Leaving);
-        PlanInput {
-            eligible: self.nodes.iter().copied().filter(|&node| self.state(node) != MemberState::Leaving).collect(),
-            voters_now: self.placements.iter().map(|(&shard, place)| (shard, reachable(place, &up))).collect(),
-            up,
-            dead: BTreeSet::new(),
-            locations: self.locations.clone(),
-            survival: self.survival.clone(),
-            replaced_by: leaving.map(|member| (member.node_id, member.replaced_by)).collect(),
-            leaders,
-        }
-    }
-}
-
-fn voters_of(place: &Placement) -> BTreeSet<u64> {
-    place.voters.iter().copied().collect()
-}
-
-/// Returns a placement's voters, leaving out planned new voters that are down, because the shard would wait for them to
-/// catch up.
-fn reachable(place: &Placement, up: &BTreeSet<u64>) -> BTreeSet<u64> {
-    let settled = place.settled == place.version;
-    let stays = |node: &u64| settled || place.previous.contains(node) || up.contains(node);
-    place.voters.iter().copied().filter(stays).collect()
-}
 
 /// Plans membership changes while this node leads the system shard. Runs until dropped.
 pub(crate) async fn plan_members(server: Arc<Server>) {
@@ -136,24 +65,36 @@ async fn step(server: &Arc<Server>) -> Result<bool, String> {
 fn log_op(kind: &Kind) {
     match kind {
         Kind::PlaceShard(place) => tracing::info!(shard = place.shard, voters = ?place.voters, "new voters planned"),
+        Kind::ChangeShards(change) => tracing::info!(step = ?change.step, "a split goes on"),
         Kind::FinishNode(finish) => tracing::info!(node = finish.node_id, "a node has joined or left the cluster"),
         _ => {}
     }
 }
 
 fn next(server: &Server, rows: &Rows) -> Option<Kind> {
-    let voters = |shard: u32| server.groups.group(shard).map(|group| group.status().voters);
-    let leaders = (0..=rows.data_shards).filter_map(|shard| Some((shard, server.directory.leader_of(shard)?)));
+    let status = server.latest_status();
+    let voters = |shard: u32| match server.directory.replica(shard) {
+        Some(group) => Some(group.status().voters),
+        None => status.shards.iter().find(|seen| seen.shard == shard).map(|seen| seen.voters.iter().copied().collect()),
+    };
+    let leaders = rows.shards().into_iter().filter_map(|shard| Some((shard, server.directory.leader_of(shard)?)));
     let (up, down) = (server.up_nodes(), server.alarms.borrow().down_for(server.metadata.placement.replace_after));
-    next_op(rows, &PlanInput { dead: &down - &up, ..rows.plan_input(leaders.collect(), up) }, &voters)
+    let input = PlanInput {
+        dead: &down - &up,
+        disks: pacing::Disks::of(rows, &status),
+        log_holders: pacing::log_holders(rows, &status),
+        defers_balance: splits::is_under_way(&status),
+        ..rows.plan_input(leaders.collect(), up)
+    };
+    splits::next_op(server, rows, &status).or_else(|| next_op(rows, &input, &voters))
 }
 
 /// Returns the next op towards the state that operators requested.
 fn next_op(rows: &Rows, plan_input: &PlanInput, voters: &dyn Fn(u32) -> Option<BTreeSet<u64>>) -> Option<Kind> {
-    if rows.data_shards == 0 {
+    if rows.ranges.is_empty() {
         return None;
     }
-    for shard in 0..=rows.data_shards {
+    for shard in rows.shards() {
         if !rows.placements.contains_key(&shard) {
             // The shard has no placement yet, as in a cluster from before placements were stored. Record its current
             // voters.
@@ -163,28 +104,29 @@ fn next_op(rows: &Rows, plan_input: &PlanInput, voters: &dyn Fn(u32) -> Option<B
     }
     // A planned voter that has its vote already keeps it while it is down.
     let mut plan_input = plan_input.clone();
+    let overflowing = BTreeSet::from_iter(plan_input.disks.overflowing(rows));
     for (shard, kept) in &mut plan_input.voters_now {
+        kept.retain(|node| !overflowing.contains(&(*shard, *node)));
         kept.extend(&voters_of(&rows.placements[shard]) & &voters(*shard).unwrap_or_default());
     }
-    let planned = plan(&plan_input);
-    for (&shard, voters) in &planned {
-        let placement = &rows.placements[&shard];
-        let before = voters_of(placement);
+    let mut changes = Vec::from_iter(plan(&plan_input));
+    changes.retain(|(shard, voters)| {
+        let before = voters_of(&rows.placements[shard]);
         // A change under way is completed first, unless a voter is leaving or dead, or a planned new voter is down.
         let possible = before.is_subset(&plan_input.eligible)
             && before.is_disjoint(&plan_input.dead)
-            && plan_input.voters_now[&shard] == before;
-        let under_way = !rows.is_settled(shard) && possible;
-        if *voters != before && !under_way {
-            return Some(place(shard, voters, placement.version));
-        }
+            && plan_input.voters_now[shard] == before;
+        *voters != before && (rows.is_settled(*shard) || !possible)
+    });
+    if let Some((shard, voters)) = pacing::next_change(rows, &plan_input, changes) {
+        return Some(place(shard, &voters, rows.placements[&shard].version));
     }
-    if !(0..=rows.data_shards).all(|shard| rows.is_settled(shard)) {
+    if !rows.placements.keys().all(|shard| rows.is_settled(*shard)) {
         return None;
     }
     let done = |member: &&Member| match member.state() {
         MemberState::Joining => plan_input.up.contains(&member.node_id),
-        MemberState::Leaving => true,
+        MemberState::Leaving => rows.placements.values().all(|place| !place.voters.contains(&member.node_id)),
         MemberState::Unspecified | MemberState::Active | MemberState::Removed => false,
     };
     let node_id = rows.members.values().find(done)?.node_id;
@@ -197,6 +139,11 @@ fn place(shard: u32, voters: &BTreeSet<u64>, version: u64) -> Kind {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
+    use statemachine::state::{Loss, Placement};
+
+    use super::super::rows::reachable;
     use super::*;
 
     /// Applies the planner's ops as the state machine would, assuming that Raft groups change instantly.
@@ -234,13 +181,93 @@ mod tests {
         story
     }
 
+    /// Begins every change that the planner allows, and then lets all settle. Returns the number of copied replicas.
+    fn move_in_waves(rows: &mut Rows) -> usize {
+        let mut copied = 0;
+        loop {
+            let leaders = BTreeMap::from_iter(
+                rows.placements.values().map(|place| (place.shard, place.voters[place.shard as usize % 3])),
+            );
+            let mut arriving = BTreeMap::<u64, usize>::new();
+            while let Some(Kind::PlaceShard(op)) =
+                next_op(rows, &rows.plan_input(leaders.clone(), rows.nodes.clone()), &|_| None)
+            {
+                let zones = rows.locations.counts(Loss::Zone, &op.voters.iter().copied().collect());
+                assert!(zones.iter().all(|count| 2 * count < op.voters.len()), "{op:?} does not survive a zone");
+                let place = rows.placements.get_mut(&op.shard).expect("it is placed");
+                op.voters
+                    .iter()
+                    .filter(|node| op.shard != 0 && !place.voters.contains(node))
+                    .for_each(|node| *arriving.entry(*node).or_default() += 1);
+                (place.previous, place.version) = (std::mem::replace(&mut place.voters, op.voters), op.version + 1);
+            }
+            assert!(arriving.values().all(|count| *count <= 2), "{arriving:?}");
+            copied += arriving.values().sum::<usize>();
+            if rows.placements.values().all(|place| place.settled == place.version) {
+                return copied;
+            }
+            rows.placements
+                .values_mut()
+                .for_each(|place| (place.previous, place.settled) = (Vec::new(), place.version));
+        }
+    }
+
+    #[test]
+    fn a_hundred_nodes_keep_their_goal_while_they_take_their_shares_of_300_shards() {
+        let voters = |shard: u32| Vec::from_iter((0..3).map(|at| u64::from(3 * shard + at) % 96 + 1));
+        let mut rows = Rows {
+            nodes: (1..=100).collect(),
+            locations: (1..=100).map(|node| (node, format!("eu.z{}", node % 5))).collect(),
+            ranges: statemachine::split::layout::ranges(300, []),
+            placements: (0..=300)
+                .map(|shard| (shard, Placement { shard, voters: voters(shard), ..Placement::default() }))
+                .collect(),
+            replicas_on_voters: true,
+            ..Rows::default()
+        };
+        rows.survival.set_goal(Loss::Zone);
+        let copied = move_in_waves(&mut rows);
+        assert!(copied <= 43, "{copied} replicas were copied, and 36 are enough");
+        let share = |rows: &Rows, node| (1..=300).filter(|shard| rows.needs_replica(node, *shard)).count();
+        assert!(rows.nodes.iter().all(|node| (8..=10).contains(&share(&rows, *node))));
+        rows.members.extend([member(7, MemberState::Leaving, 0)]);
+        assert!(move_in_waves(&mut rows) <= 12 && share(&rows, 7) == 0);
+    }
+
+    #[test]
+    fn a_node_without_free_disk_gets_no_replica_and_the_leaving_one_stays() {
+        use proto::everstep::admin::v1::{ClusterStatusResponse, NodeStatus, ShardStatus};
+        let placed = |shard, voters| (shard, Placement { shard, voters, ..Placement::default() });
+        let rows = Rows {
+            nodes: (1..=4).collect(),
+            members: [member(1, MemberState::Leaving, 0)].into(),
+            ranges: statemachine::split::layout::ranges(1, []),
+            placements: [placed(0, vec![2, 3, 4]), placed(1, vec![1, 2, 3])].into(),
+            replicas_on_voters: true,
+            ..Rows::default()
+        };
+        let next_with = |disk_free_bytes| {
+            let (nodes, shards) = (
+                vec![NodeStatus { node_id: 4, disk_free_bytes, ..Default::default() }],
+                vec![ShardStatus { shard: 1, bytes: 50, ..Default::default() }],
+            );
+            let disks = pacing::Disks::of(&rows, &ClusterStatusResponse { nodes, shards, ..Default::default() });
+            next_op(&rows, &PlanInput { disks, ..rows.plan_input(BTreeMap::new(), rows.nodes.clone()) }, &|_| None)
+        };
+        assert_eq!([99, 100].map(next_with), [None, Some(place(1, &[2, 3, 4].into(), 0))]);
+    }
+
     fn member(node_id: u64, state: MemberState, replaced_by: u64) -> (u64, Member) {
         (node_id, Member { node_id, state: state as i32, replaced_by, ..Default::default() })
     }
 
     #[test]
     fn placements_are_recorded_and_follow_a_join_and_a_replacement() {
-        let mut rows = Rows { nodes: BTreeSet::from([1, 2, 3]), data_shards: 2, ..Rows::default() };
+        let mut rows = Rows {
+            nodes: BTreeSet::from([1, 2, 3]),
+            ranges: statemachine::split::layout::ranges(2, []),
+            ..Rows::default()
+        };
         assert_eq!(settle(&mut rows), ["0 [1, 2, 3]", "1 [1, 2, 3]", "2 [1, 2, 3]"]);
         rows.nodes.insert(4);
         rows.members.extend([member(4, MemberState::Joining, 0)]);
@@ -251,7 +278,11 @@ mod tests {
 
     #[test]
     fn a_founder_that_is_down_before_the_first_placement_has_settled_keeps_its_vote() {
-        let mut rows = Rows { nodes: BTreeSet::from([1, 2, 3]), data_shards: 2, ..Rows::default() };
+        let mut rows = Rows {
+            nodes: BTreeSet::from([1, 2, 3]),
+            ranges: statemachine::split::layout::ranges(2, []),
+            ..Rows::default()
+        };
         settle(&mut rows);
         rows.placements.values_mut().for_each(|place| place.settled = 0);
         let three_is_down = rows.plan_input(BTreeMap::new(), BTreeSet::from([1, 2]));
@@ -260,7 +291,11 @@ mod tests {
 
     #[test]
     fn a_node_that_never_came_up_does_not_hold_up_another() {
-        let mut rows = Rows { nodes: BTreeSet::from([1, 2, 3]), data_shards: 2, ..Rows::default() };
+        let mut rows = Rows {
+            nodes: BTreeSet::from([1, 2, 3]),
+            ranges: statemachine::split::layout::ranges(2, []),
+            ..Rows::default()
+        };
         settle(&mut rows);
         rows.nodes.extend([4, 5]);
         rows.members.extend([member(4, MemberState::Joining, 0), member(5, MemberState::Joining, 0)]);
@@ -285,7 +320,11 @@ mod tests {
 
     #[test]
     fn an_unsettled_shard_is_replanned_only_for_a_leaving_or_dead_node() {
-        let mut rows = Rows { nodes: BTreeSet::from([1, 2, 3]), data_shards: 2, ..Rows::default() };
+        let mut rows = Rows {
+            nodes: BTreeSet::from([1, 2, 3]),
+            ranges: statemachine::split::layout::ranges(2, []),
+            ..Rows::default()
+        };
         settle(&mut rows);
         for place in rows.placements.values_mut() {
             place.settled = 0;

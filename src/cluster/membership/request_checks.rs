@@ -3,12 +3,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::pacing::Disks;
+use super::plan::PlanInput;
 use everstep_base::quorum::has_quorum;
 use proto::everstep::admin::v1::{ClusterStatusResponse, NodeStatus};
 use statemachine::state::{MemberState, Survival};
 
 use super::plan::plan;
-use super::planner::Rows;
+use super::Rows;
 use crate::health::liveness::{connected, reaches, takes_entries, up};
 use crate::health::problems::shard_name as name;
 
@@ -78,12 +80,26 @@ pub(crate) fn removal(
             )));
         }
     }
+    room_without(rows, status, &plan_input, node)
+        .map_err(|why| Objection::Always(format!("{why}; add a node first")))?;
     let left = plan_input.eligible.len();
     Ok(match left {
         1 => "one node is left: the cluster does not survive its loss".into(),
         2 => "two nodes are left: the cluster does not survive the loss of one".into(),
         _ => String::new(),
     })
+}
+
+/// Fails unless the other nodes have the disk space for a node's replicas.
+fn room_without(rows: &Rows, status: &ClusterStatusResponse, input: &PlanInput, node: u64) -> Result<(), String> {
+    let (disks, input) = (Disks::of(rows, status), PlanInput { defers_balance: true, ..input.clone() });
+    let within_room = plan(&PlanInput { disks: disks.clone(), ..input.clone() });
+    let own = plan(&input).into_iter().filter(|(shard, _)| input.voters_now[shard].contains(&node));
+    let replicas = own.flat_map(|(shard, anywhere)| {
+        let voters = if within_room[&shard].len() < anywhere.len() { anywhere } else { within_room[&shard].clone() };
+        voters.into_iter().map(move |voter| (shard, voter))
+    });
+    disks.check(replicas.filter(|&(shard, voter)| !rows.needs_replica(voter, shard)))
 }
 
 /// Refuses to remove a node that the survival goal needs, for good or while other nodes are down.
@@ -197,7 +213,12 @@ mod tests {
         let voters: Vec<u64> = nodes.iter().copied().take(3).collect();
         let place =
             |shard| (shard, Placement { shard, voters: voters.clone(), version: 1, settled: 1, ..Default::default() });
-        Rows { nodes, data_shards: 1, placements: (0..2).map(place).collect(), ..Rows::default() }
+        Rows {
+            nodes,
+            ranges: statemachine::split::layout::ranges(1, []),
+            placements: (0..2).map(place).collect(),
+            ..Rows::default()
+        }
     }
 
     fn status(up: &[u64]) -> ClusterStatusResponse {

@@ -92,7 +92,9 @@ impl Server {
     /// Refuses an entry at an operator's request, even if some members are unreachable. Returns a message that lists
     /// the workflows that may lose changes.
     pub(crate) async fn refuse_entry(&self, shard: u32, index: u64) -> Result<String, String> {
-        let group = self.groups.group(shard).ok_or_else(|| format!("there is no shard {shard}"))?;
+        let group = self.groups.group(shard).ok_or_else(|| {
+            format!("there is no shard {shard} on this node; `everstep cluster status` names the nodes that have it")
+        })?;
         match index_of(&group.failed_entries().current()) {
             Some(failed) if failed == index => {
                 let note = self.at_risk(&group, index).await;
@@ -166,7 +168,8 @@ impl Server {
             answers.states = self.ask(answers.states.keys(), &request).await;
             verdict = answers.verdict(needs);
         }
-        let is_needed = matches!(verdict, Verdict::Applied(_)) && !self.can_do_with(&answers.applied()).await;
+        let is_needed =
+            matches!(verdict, Verdict::Applied(_)) && !self.can_do_with(group.shard(), &answers.applied()).await;
         let entries = group.failed_entries();
         let Some(own) = entries.current().filter(|own| own.failure.index == index) else { return Ok(()) };
         let resumed = match (verdict, own.stage) {
@@ -208,16 +211,20 @@ impl Server {
         resumed.map_err(|error| error.to_string())
     }
 
-    /// Returns whether `nodes` alone form a majority of the voters in every shard. A node that is stuck at an entry of
+    /// Returns whether `nodes`, and those without a replica of `shard`, form a majority in each of this node's shards.
+    /// A node that is stuck at an entry of
     /// another shard does not count, because it may be about to stop as well.
-    async fn can_do_with(&self, nodes: &BTreeSet<u64>) -> bool {
-        let known = nodes.iter().filter_map(|&node| self.directory.peers.node(node));
-        let statuses = join_all(known.map(|node| self.status_of(node))).await;
-        let shards = self.groups.groups().len();
-        let staying: BTreeSet<u64> =
-            statuses.iter().filter(|node| stays(node, shards)).map(|node| node.node_id).collect();
-
-        self.groups.groups().iter().all(|group| has_quorum(&group.status().voters, &staying))
+    async fn can_do_with(&self, shard: u32, nodes: &BTreeSet<u64>) -> bool {
+        let (rows, this_node) = (self.directory.rows(), self.directory.this_node());
+        let mut known = self.directory.peers.nodes();
+        known.retain(|node| {
+            node.node_id != this_node && (nodes.contains(&node.node_id) || !rows.needs_replica(node.node_id, shard))
+        });
+        let statuses = join_all(known.into_iter().map(|node| self.status_of(node))).await;
+        let staying = |shard| statuses.iter().filter(|node| stays(node, shard)).map(|node| node.node_id).collect();
+        let mut own =
+            self.shards().filter_map(|shard| self.groups.group(shard).filter(|_| rows.needs_replica(this_node, shard)));
+        own.all(|group| group.status().voters.is_empty() || has_quorum(&group.status().voters, &staying(group.shard())))
     }
 
     /// Checks that the cluster's data format supports refusals, unless an operator asks and all members have failed.
@@ -298,9 +305,9 @@ impl Server {
 
 /// Returns whether all of a node's replicas work and the node is not stopping. A node that is shutting down still
 /// responds, but reports fewer and fewer replicas.
-fn stays(node: &NodeStatus, shards: usize) -> bool {
-    let working = node.replicas.iter().filter(|replica| replica.failed.is_none() && replica.stopped.is_empty());
-    node.up && !node.draining && working.count() >= shards
+fn stays(node: &NodeStatus, shard: u32) -> bool {
+    let all_work = node.replicas.iter().all(|replica| replica.failed.is_none() && replica.stopped.is_empty());
+    node.up && !node.draining && all_work && node.replicas.iter().any(|replica| replica.shard == shard)
 }
 
 fn internal(error: impl ToString) -> Status {
@@ -318,7 +325,7 @@ mod tests {
         let after = |change: fn(&mut NodeStatus)| {
             let mut node = NodeStatus { up: true, replicas: vec![ReplicaStatus::default(); 2], ..Default::default() };
             change(&mut node);
-            stays(&node, 2)
+            stays(&node, 0)
         };
         assert!(after(|_| {}));
         assert!(!after(|node| node.replicas.clear()));

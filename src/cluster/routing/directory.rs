@@ -48,7 +48,7 @@ struct ClusterMap {
     version: u64,
     cluster: Option<Arc<state::Cluster>>,
     slots: Option<SlotMap>,
-    ranges: Vec<state::SlotRange>,
+
     rows: Arc<Rows>,
     access: Access,
     read_only: Option<ReadOnly>,
@@ -87,7 +87,11 @@ impl Directory {
         self.groups.write().insert(group.shard(), Arc::downgrade(group)).is_none()
     }
 
-    fn group(&self, shard: u32) -> Option<Arc<Group>> {
+    pub(crate) fn remove(&self, shard: u32) {
+        self.groups.write().remove(&shard);
+    }
+
+    pub(super) fn group(&self, shard: u32) -> Option<Arc<Group>> {
         self.groups.read().get(&shard)?.upgrade()
     }
 
@@ -96,13 +100,22 @@ impl Directory {
         self.hides_replicas.store(true, Ordering::Relaxed);
     }
 
-    pub(super) fn hides(&self, shard: u32) -> bool {
+    fn hides(&self, shard: u32) -> bool {
         shard != SYSTEM_SHARD && self.hides_replicas.load(Ordering::Relaxed)
     }
 
     /// Returns the replica that this node's clients may use.
     pub(crate) fn replica(&self, shard: u32) -> Option<Arc<Group>> {
-        self.group(shard).filter(|group| !self.hides(shard) || group.is_leader())
+        self.group(shard).filter(|group| {
+            shard == SYSTEM_SHARD
+                || group.is_leader()
+                || (!self.hides(shard) && {
+                    // Leaders of earlier versions answer no reads for other nodes.
+                    let map = self.map();
+                    !map.format().has(Rule::ReplicasOnVoters)
+                        || (map.rows.has_steady_replica(self.this_node(), shard) && group.applied().is_some())
+                })
+        })
     }
 
     pub fn this_node(&self) -> u64 {
@@ -161,15 +174,17 @@ impl Directory {
 
     /// Returns the data shards; none until the cluster is bootstrapped.
     pub fn data_shards(&self) -> Vec<u32> {
-        self.cluster().map(|cluster| (1..=cluster.data_shards).collect()).unwrap_or_default()
+        self.rows().shards().into_iter().filter(|shard| *shard != SYSTEM_SHARD).collect()
+    }
+
+    /// Returns whether this node's replica has applied the end of a split shard.
+    pub fn is_retired(&self, shard: u32) -> bool {
+        self.group(shard)
+            .is_some_and(|group| tables::shard_row(&group.read_view()).is_ok_and(|row| row.access.is_retired))
     }
 
     pub(crate) fn has_slot_map(&self) -> bool {
         self.map().slots.is_some()
-    }
-
-    pub(crate) fn slot_ranges(&self) -> Vec<state::SlotRange> {
-        self.map().ranges.clone()
     }
 
     /// Returns the shard of a target. Without a slot map, workflows map to the system shard.
@@ -213,7 +228,7 @@ impl Directory {
     }
 
     pub fn leadership(&self, shard: u32) -> watch::Receiver<Leadership> {
-        let group = self.group(shard).filter(|_| !self.hides(shard));
+        let group = self.group(shard).filter(|_| shard == SYSTEM_SHARD);
         group.map_or_else(|| self.leader_hints.watch(shard), |group| group.leadership())
     }
 
@@ -224,7 +239,7 @@ impl Directory {
 
     /// Returns whether this node is a follower that has not heard from a leader for longer than `silence`.
     pub fn has_lost_leader(&self, shard: u32, silence: Duration) -> bool {
-        self.group(shard).is_some_and(|group| !group.is_leader() && group.silence() > silence)
+        self.replica(shard).is_some_and(|group| !group.is_leader() && group.silence() > silence)
     }
 
     /// Returns whether this node leads the shard, and has not heard from a follower for longer than `silence`.
@@ -271,13 +286,13 @@ impl Directory {
             self.peers.identity().require_origins();
         }
         *self.map.write() = map.clone();
+        self.leader_hints.forget(map.rows.splits.iter().map(|split| split.parent));
         Some(map)
     }
 }
 
 fn read_map(rows: &dyn Kv, version: u64) -> Option<ClusterMap> {
     let read = || -> Result<ClusterMap, statemachine::Fault> {
-        let ranges = tables::slot_ranges(rows)?;
         let cluster = tables::cluster(rows)?.map(Arc::new);
         let (access, rows) = (tables::shard_row(rows)?.access, Arc::new(Rows::read(rows)?));
         Ok(ClusterMap {
@@ -285,8 +300,7 @@ fn read_map(rows: &dyn Kv, version: u64) -> Option<ClusterMap> {
             read_only: cluster.as_ref().and_then(|cluster| ReadOnly::of(cluster, &rows, access)),
             access,
             cluster,
-            slots: SlotMap::from_ranges(&ranges),
-            ranges,
+            slots: SlotMap::from_ranges(&rows.ranges),
             rows,
         })
     };

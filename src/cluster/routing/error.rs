@@ -12,6 +12,9 @@ pub enum RouteError {
     /// The op was not committed: the leader's disk has too little free space for its log.
     #[error("the disk is full")]
     DiskFull,
+    /// The op was not committed: it named a shard, whose slots now belong to others.
+    #[error("the shard has just been split; try again")]
+    Split,
 }
 
 impl RouteError {

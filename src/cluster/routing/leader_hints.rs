@@ -1,4 +1,4 @@
-//! The leaders of shards without a replica on this node.
+//! The leaders of the data shards, as this node's replicas and the other nodes report them.
 //!
 //! A new leader announces itself, and its status repeats that. An outdated hint does no harm: a proposal names its term,
 //! and a read passes a barrier.
@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::SYSTEM_SHARD;
 use everstep_raft::Leadership;
 use futures::future::join_all;
 use parking_lot::Mutex;
@@ -23,6 +24,21 @@ impl LeaderHints {
         self.0.lock().entry(shard).or_default().subscribe()
     }
 
+    /// Ends the watches of shards that were split.
+    pub(super) fn forget(&self, shards: impl Iterator<Item = u32>) {
+        let mut known = self.0.lock();
+        shards.for_each(|shard| drop(known.remove(&shard)));
+    }
+
+    /// Notes that this node's replica has seen an election begin.
+    fn note_election(&self, shard: u32, term: u64) {
+        self.0
+            .lock()
+            .entry(shard)
+            .or_default()
+            .send_if_modified(|known| term > known.term && known.leader.take().is_some());
+    }
+
     /// Notes that a node says that it leads. Within a term, openraft lets a higher node id succeed a lower one.
     pub(crate) fn note(&self, shard: u32, term: u64, leader: u64) {
         self.0.lock().entry(shard).or_default().send_if_modified(|known| {
@@ -35,29 +51,29 @@ impl LeaderHints {
     }
 }
 
-/// Tells the nodes outside a shard's group whenever this node begins to lead it. Runs until the group ends.
+/// Notes the leaders that a replica of a data shard sees, and tells all nodes whenever it begins to lead. Runs until the
+/// group ends.
 pub(crate) async fn announce(server: Arc<Server>, shard: u32, mut leadership: watch::Receiver<Leadership>) {
-    let (server, directory, leader) = (&server, &server.directory, server.directory.this_node());
+    let directory = &server.directory;
     leadership.mark_changed();
-    while leadership.changed().await.is_ok() {
-        let Leadership { term, leader: now } = *leadership.borrow_and_update();
-        let Some(status) = server.groups.group(shard).filter(|_| now == Some(leader)).map(|group| group.status())
-        else {
-            continue;
-        };
-        directory.leader_hints.note(shard, term, leader);
-        let has_replica =
-            |node| !directory.hides(shard) && (status.voters.contains(&node) || status.learners.contains(&node));
-        let mut others = Vec::from_iter(directory.peers.nodes().into_iter().map(|node| node.node_id));
-        others.retain(|&node| node != leader && !has_replica(node));
-        let tell = |node| async move {
-            let mut client = directory.peers.client(node).ok()?;
-            timeout(server.answer_timeout(node), client.announce_leader(AnnounceLeaderRequest { shard, term, leader }))
-                .await
-                .ok()
-        };
-        join_all(others.into_iter().map(tell)).await;
+    while shard != SYSTEM_SHARD && leadership.changed().await.is_ok() {
+        let Leadership { term, leader } = *leadership.borrow_and_update();
+        match leader {
+            Some(leader) => directory.leader_hints.note(shard, term, leader),
+            None => directory.leader_hints.note_election(shard, term),
+        }
+        if let Some(leader) = leader.filter(|leader| *leader == directory.this_node()) {
+            server.tasks.spawn("announcement", tell_all(server.clone(), AnnounceLeaderRequest { shard, term, leader }));
+        }
     }
+}
+
+async fn tell_all(server: Arc<Server>, request: AnnounceLeaderRequest) {
+    let (server, peers) = (&server, &server.directory.peers);
+    let tell = |node| async move {
+        timeout(server.answer_timeout(node), peers.client(node).ok()?.announce_leader(request)).await.ok()
+    };
+    join_all(peers.nodes().into_iter().map(|node| node.node_id).filter(|node| *node != request.leader).map(tell)).await;
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::SYSTEM_SHARD;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout_at, Instant};
@@ -45,6 +46,12 @@ impl Barriers {
             };
             match timeout_at(deadline, round).await {
                 Ok(Some(Ok(()))) => return Ok(()),
+                Ok(Some(Err(error)))
+                    if error == RouteError::Split
+                        || (shard != SYSTEM_SHARD && router.directory.replica(shard).is_none()) =>
+                {
+                    return Err(error)
+                }
                 Ok(Some(Err(_))) if Instant::now() + RETRY_DELAY < deadline => sleep(RETRY_DELAY).await,
                 Ok(Some(Err(error))) => return Err(error),
                 Ok(None) => return Err(RouteError::unavailable("this node is shutting down")),

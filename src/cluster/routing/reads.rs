@@ -9,20 +9,22 @@ use everstep_base::telemetry::traces;
 use everstep_raft::{Group, ReadView};
 use everstep_reads::requests::{self, Cost, GetShard, InTime, Named, Read, Search};
 use everstep_reads::{Decided, Stop};
-use futures::future::try_join_all;
 use futures::{stream, StreamExt};
 use opentelemetry::KeyValue;
 use proto::everstep::peer::v1 as peer;
 use proto::everstep::peer::v1::read_response::Outcome;
 use proto::Message;
+use statemachine::split::layout;
+use statemachine::tables::RunKey;
 use statemachine::{tables, Kv, Reject};
+use tokio::time::timeout_at;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use super::router::Attempt;
 use crate::{RouteError, Router, Target, Traffic, SYSTEM_SHARD};
 
-/// How many shards of other nodes one search reads at a time.
+/// How many shards one search reads at a time.
 const SHARDS_TOGETHER: usize = 16;
 /// Longest wait for a replica, however long the read itself may take.
 const WAIT_MAX: Duration = Duration::from_secs(30);
@@ -32,8 +34,10 @@ const WAIT_MAX: Duration = Duration::from_secs(30);
 pub enum Consistency {
     /// All that were acknowledged before it began.
     Linearizable,
-    /// The shard's log up to this index.
-    After(u64),
+    /// Those of a shard's log up to this index. If that shard was split, its children have them.
+    After { shard: u32, index: u64 },
+    /// Like `Linearizable`, but the read first waits for an open run to close.
+    AfterClose { run: RunKey, until: Instant },
     /// Those that earlier reads of this node have seen. On a local replica this costs no round trip.
     Monotonic,
 }
@@ -96,34 +100,37 @@ impl Router {
         deadline: Instant,
     ) -> Result<S::Output, FetchError> {
         self.directory.cluster().ok_or_else(|| self.not_ready())?;
-        let (search, mut views, mut outputs) = (Arc::new(search), Vec::new(), Vec::new());
-        for shard in self.directory.data_shards() {
-            match self.directory.replica(shard) {
-                Some(group) => views.push(self.view(group, consistency, deadline)),
-                None => outputs.push(self.send_read(request(shard, None, &*search, consistency), deadline)),
+        let (search, mut left) = (Arc::new(search), self.directory.data_shards());
+        let (mut views, mut elsewhere) = (Vec::new(), None);
+        // A shard either answers for all its slots, or has retired and is replaced by its children here.
+        while !left.is_empty() {
+            let search = &*search;
+            let find =
+                |shard| async move { (shard, self.find(Target::Shard(shard), search, consistency, deadline).await) };
+            let mut parts = stream::iter(std::mem::take(&mut left)).map(find).buffer_unordered(SHARDS_TOGETHER).boxed();
+            while let Some((shard, found)) = parts.next().await {
+                match found {
+                    Ok(Found::Rows(rows)) => views.push((shard, rows)),
+                    Ok(Found::Output(part)) => {
+                        elsewhere = Some(search.merge(elsewhere.unwrap_or_default(), decode(part)?))
+                    }
+                    Err(FetchError::Route(RouteError::Split)) => {
+                        self.await_split(shard, deadline).await?;
+                        match layout::end_of(&self.directory.rows().splits, shard) {
+                            Some(split) => left.extend(split.children.iter().map(|child| child.shard)),
+                            None => left.push(shard),
+                        }
+                    }
+                    Err(error) => return Err(error),
+                }
             }
         }
-        let here = async {
-            let (views, search) = (try_join_all(views).await?, search.clone());
-            let read = move |in_time: InTime<'_>| {
-                search.run_all(&Vec::from_iter(views.iter().map(|rows| rows as &dyn Kv)), in_time)
-            };
-            self.run(S::COST, deadline, read).await
+        views.sort_by_key(|(shard, _)| *shard);
+        let local = search.clone();
+        let read = move |in_time: InTime<'_>| {
+            local.run_all(&Vec::from_iter(views.iter().map(|(_, rows)| rows as &dyn Kv)), in_time)
         };
-        if outputs.is_empty() {
-            return here.await;
-        }
-        let mut outputs = stream::iter(outputs).buffer_unordered(SHARDS_TOGETHER).boxed();
-        let elsewhere = async {
-            let mut all = S::Output::default();
-            while let Some(output) = outputs.next().await {
-                all =
-                    search.merge(all, decode(output?.ok_or_else(|| RouteError::unavailable("its slots have moved"))?)?);
-            }
-            Ok(all)
-        };
-        let (here, elsewhere) = tokio::try_join!(here, elsewhere)?;
-        Ok(search.merge(here, elsewhere))
+        Ok(elsewhere.into_iter().fold(self.run(S::COST, deadline, read).await?, |here, part| search.merge(here, part)))
     }
 
     /// Returns a linearizable view of the system shard, or of one that this node leads. Others may have no replica here.
@@ -140,13 +147,19 @@ impl Router {
 
     /// Like [`crate::Directory::catch_up_with`], for a shard that may have no replica here.
     #[boxed]
-    pub async fn catch_up_with(&self, shard: u32, time: i64, deadline: Instant) -> Result<(), FetchError> {
-        if self.directory.replica(shard).is_some() {
-            self.directory.catch_up_with(shard, time).await;
-            return Ok(());
+    pub async fn catch_up_with(&self, target: Target<'_>, time: i64, deadline: Instant) -> Result<(), FetchError> {
+        let mut shard = self.directory.shard_of(target);
+        while self.directory.replica(shard).is_none() {
+            let read = request(shard, None, &GetShard {}, Consistency::Linearizable);
+            match self.send_read(peer::ReadRequest { not_before: time, ..read }, deadline).await {
+                Err(FetchError::Route(RouteError::Split)) => {
+                    shard = self.find_owner(shard, target.slot(), deadline).await?
+                }
+                answered => return answered.map(drop),
+            }
         }
-        let read = request(shard, None, &GetShard {}, Consistency::Linearizable);
-        self.send_read(peer::ReadRequest { not_before: time, ..read }, deadline).await.map(drop)
+        self.directory.catch_up_with(shard, time).await;
+        Ok(())
     }
 
     #[boxed]
@@ -164,15 +177,25 @@ impl Router {
             Box::pin(self.barriers.pass(self, shard, deadline)).await?;
         }
         loop {
+            let consistency = match consistency {
+                Consistency::After { shard: written, .. } if written != shard => Consistency::Linearizable,
+                asked => asked,
+            };
             let found = match self.directory.replica(shard) {
-                Some(group) => Some(self.view(group, consistency, deadline).await?)
-                    .filter(|rows| owns(rows, slot.map(u32::from)))
-                    .map(Found::Rows),
-                None => self.send_read(request(shard, slot, read, consistency), deadline).await?.map(Found::Output),
+                Some(group) => match self.view(group, consistency, deadline).await {
+                    Ok(rows) if owns(&rows, slot.map(u32::from)) => Ok(Found::Rows(rows)),
+                    Ok(_) => Err(RouteError::Split.into()),
+                    // The replica has moved away meanwhile.
+                    Err(_) if self.directory.replica(shard).is_none() && Instant::now() < deadline => continue,
+                    Err(error) => Err(error.into()),
+                },
+                None => self.send_read(request(shard, slot, read, consistency), deadline).await.map(Found::Output),
             };
             match found {
-                Some(found) => return Ok(found),
-                None => shard = Box::pin(self.find_owner(slot.unwrap_or_default(), deadline)).await?,
+                Err(FetchError::Route(RouteError::Split)) => {
+                    shard = Box::pin(self.find_owner(shard, slot, deadline)).await?
+                }
+                found => return found,
             }
         }
     }
@@ -185,19 +208,44 @@ impl Router {
         deadline: Instant,
     ) -> Result<ReadView, RouteError> {
         let (shard, deadline) = (group.shard(), deadline.min(Instant::now() + WAIT_MAX));
-        // A hidden replica that has just become the leader may lack what its predecessor has shown.
-        let is_new = || {
-            group.read_view().applied().ok().flatten().is_none_or(|last| last.term < group.leadership().borrow().term)
-        };
-        match if self.directory.hides(shard) && is_new() { Consistency::Linearizable } else { consistency } {
-            Consistency::Linearizable => {
+        if let Consistency::AfterClose { run, until } = consistency {
+            if let Ok(Some(rows)) = timeout_at(until, self.await_close(shard, run)).await {
+                return Ok(rows);
+            }
+        }
+        let remote_read = self.remote_reads.lock().get(&shard).copied();
+        match if remote_read.is_some() { Consistency::Linearizable } else { consistency } {
+            Consistency::Linearizable | Consistency::AfterClose { .. } => {
                 let attributes = || vec![KeyValue::new("everstep.shard", i64::from(shard))];
                 traces::step("read barrier", attributes, self.barriers.pass(self, shard, deadline)).await?;
+                if let Some(covered) = remote_read {
+                    self.remote_reads.lock().retain(|read, at| (*read, *at) != (shard, covered));
+                }
             }
-            Consistency::After(index) => self.wait_applied(shard, index, deadline).await?,
+            Consistency::After { index, .. } => self.wait_applied(shard, index, deadline).await?,
             Consistency::Monotonic => {}
         }
         Ok(group.read_view())
+    }
+
+    /// Waits for the close of a run that this replica has as open, and returns the rows after it. They need no read barrier,
+    /// because a run closes only once. One that has closed before the call may have been deleted since.
+    async fn await_close(&self, shard: u32, run: RunKey) -> Option<ReadView> {
+        let (group, called) = (self.directory.replica(shard)?, crate::now());
+        let mut watch =
+            self.directory.watchers.watch(&tables::id_text(&run.run), Some(group.add_reader(Some(run.slot))));
+        let close_time = |rows: &ReadView| Some(tables::run(rows, run).ok()??.close_time).filter(|_| owns(rows, None));
+        if group.is_undecided(run.slot) || !group.catch_up(Some(run.slot)).await {
+            return None;
+        }
+        close_time(&group.read_view()).filter(|closed| *closed == 0)?;
+        loop {
+            watch.may_have_closed().await;
+            let rows = self.directory.local(shard)?;
+            if let closed @ 1.. = close_time(&rows)? {
+                return (closed > called).then_some(rows);
+            }
+        }
     }
 
     /// Runs `work` where its cost allows.
@@ -215,17 +263,20 @@ impl Router {
         Ok(threads.run(deadline, work).await.map_err(FetchError::Reject)??)
     }
 
-    /// Returns the encoded output from the shard's leader, or `None` if the shard does not own the slot.
+    /// Returns the encoded output from the shard's leader.
     #[boxed]
-    async fn send_read(&self, request: peer::ReadRequest, deadline: Instant) -> Result<Option<Bytes>, FetchError> {
+    async fn send_read(&self, request: peer::ReadRequest, deadline: Instant) -> Result<Bytes, FetchError> {
+        let (shard, begun) = (request.shard, Instant::now());
         let attempt = |_, leader| {
-            let timeout_millis =
-                deadline.saturating_duration_since(Instant::now()).as_millis().try_into().unwrap_or(u32::MAX);
-            let request = peer::ReadRequest { timeout_millis, ..request.clone() };
+            let wait_millis = request.wait_millis.saturating_sub(begun.elapsed().as_millis() as u32);
+            let request = peer::ReadRequest { timeout_millis: millis_until(deadline), wait_millis, ..request.clone() };
             async move {
                 match self.read_at(leader, request).await {
-                    Ok(Outcome::Output(output)) => Attempt::Done(Ok(Some(output))),
-                    Ok(Outcome::Moved(_)) => Attempt::Done(Ok(None)),
+                    Ok(Outcome::Output(output)) => {
+                        self.remote_reads.lock().insert(shard, Instant::now());
+                        Attempt::Done(Ok(output))
+                    }
+                    Ok(Outcome::Moved(_)) => Attempt::Done(Err(RouteError::Split.into())),
                     Ok(Outcome::Reject(reject)) => Attempt::Done(Err(FetchError::Reject(reject.into()))),
                     Ok(Outcome::NotLeader(_)) => Attempt::NotLeader(None),
                     Ok(Outcome::Failed(why)) => Attempt::Done(Err(RouteError::unavailable(why).into())),
@@ -257,7 +308,8 @@ impl Router {
     /// Answers a node that has no replica.
     #[boxed]
     pub(crate) async fn serve_read(self: &Arc<Self>, request: peer::ReadRequest) -> Result<Outcome, Status> {
-        let peer::ReadRequest { shard, slot, name, read, after, not_before, timeout_millis } = request;
+        let peer::ReadRequest { shard, slot, name, read, after, not_before, timeout_millis, closing_run, wait_millis } =
+            request;
         let Some(group) = self.groups.group(shard).filter(|group| group.is_leader()) else {
             return Ok(Outcome::NotLeader(peer::NotLeader::default()));
         };
@@ -265,11 +317,19 @@ impl Router {
             requests::decode(&name, read).ok_or_else(|| Status::unimplemented(format!("unknown read {name:?}")))?;
         let deadline = Instant::now() + Duration::from_millis(timeout_millis.into());
         self.directory.catch_up_with(shard, not_before).await;
-        let consistency = after.map_or(Consistency::Linearizable, Consistency::After);
-        let rows = self.view(group, consistency, deadline).await.map_err(FetchError::from)?;
-        if !owns(&rows, slot) {
-            return Ok(Outcome::Moved(true));
-        }
+        let consistency = match (after, slot.zip(closing_run[..].try_into().ok())) {
+            (Some(index), _) => Consistency::After { shard, index },
+            (None, Some((slot, run))) => Consistency::AfterClose {
+                run: RunKey { slot: slot as u16, run },
+                until: Instant::now() + Duration::from_millis(wait_millis.into()),
+            },
+            (None, None) => Consistency::Linearizable,
+        };
+        let rows = match self.view(group, consistency, deadline).await {
+            Ok(rows) if owns(&rows, slot) => rows,
+            Ok(_) | Err(RouteError::Split) => return Ok(Outcome::Moved(true)),
+            Err(error) => return Err(FetchError::from(error).into()),
+        };
         match self.run(read.cost(), deadline, move |in_time| read.answer(&rows, in_time)).await {
             Ok(output) => Ok(Outcome::Output(output.into())),
             Err(FetchError::Reject(reject)) => Ok(Outcome::Reject(*reject.0)),
@@ -280,13 +340,24 @@ impl Router {
 
 /// A monotonic read becomes linearizable, because the earlier reads may have gone to another node.
 fn request(shard: u32, slot: Option<u16>, read: &dyn Named, consistency: Consistency) -> peer::ReadRequest {
-    let after = if let Consistency::After(index) = consistency { Some(index) } else { None };
     let (name, read) = (read.name().into(), read.encode_to_vec().into());
-    peer::ReadRequest { shard, slot: slot.map(u32::from), name, read, after, ..Default::default() }
+    let mut request = peer::ReadRequest { shard, slot: slot.map(u32::from), name, read, ..Default::default() };
+    match consistency {
+        Consistency::After { index, .. } => request.after = Some(index),
+        Consistency::AfterClose { run, until } => {
+            (request.closing_run, request.wait_millis) = (run.run.to_vec().into(), millis_until(until))
+        }
+        Consistency::Linearizable | Consistency::Monotonic => {}
+    }
+    request
+}
+
+fn millis_until(time: Instant) -> u32 {
+    time.saturating_duration_since(Instant::now()).as_millis().try_into().unwrap_or(u32::MAX)
 }
 
 fn owns(rows: &ReadView, slot: Option<u32>) -> bool {
-    slot.is_none_or(|slot| tables::shard_row(rows).map_or(true, |row| row.access.owns(slot)))
+    tables::shard_row(rows).map_or(true, |row| row.access.serves(slot))
 }
 
 fn decode<M: Message + Default>(encoded: Bytes) -> Result<M, FetchError> {

@@ -14,13 +14,11 @@ const RETRY_DELAY_MIN: Duration = Duration::from_millis(5);
 /// the local replica knows.
 const HINT_LIFETIME: Duration = Duration::from_millis(50);
 
-/// Waits until a node other than `leader` leads, possibly in the same term.
+/// Waits until a node other than `leader` leads, possibly in the same term, or the shard has ended.
 pub(crate) async fn another_leader(leader: u64, leadership: &mut watch::Receiver<Leadership>) {
     let before = *leadership.borrow();
     let later = |now: &Leadership| *now != before && now.leader.is_some_and(|now| now != leader);
-    if leadership.wait_for(later).await.is_err() {
-        std::future::pending::<()>().await;
-    }
+    leadership.wait_for(later).await.ok();
 }
 
 /// Retry state for one op or read: which node to try next, and how long to back off first.
@@ -61,7 +59,7 @@ impl Retries {
         let changed = leadership.wait_for(|now| now.leader.is_some_and(|leader| leader != asked));
         tokio::select! {
             () = sleep(pause) => {}
-            _ = changed => {}
+            true = async { changed.await.is_ok() } => {}
         }
         Instant::now() < self.deadline
     }

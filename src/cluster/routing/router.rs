@@ -17,10 +17,12 @@ use everstep_base::telemetry::traces;
 use everstep_raft::{Group, Groups, Leadership, ProposeError, ReadError, ReadView, Work};
 use futures::future::BoxFuture;
 use opentelemetry::KeyValue;
+use parking_lot::Mutex;
 use proto::everstep::peer::v1 as peer;
 use proto::temporal::api::query::v1::WorkflowQuery;
 use statemachine::{budget, op, Rule};
-use tokio::time::{sleep, timeout_at, Instant};
+use std::collections::BTreeMap;
+use tokio::time::{timeout_at, Instant};
 use tonic::Status;
 
 use super::leader::{EncodedOp, Proposer};
@@ -34,8 +36,8 @@ use crate::{
     Buffered, Committed, Directory, LeaderHooks, QueryResults, ReadOnly, Reservations, RouteError, Target, SYSTEM_SHARD,
 };
 
-/// Pause before an op or a read is routed again, after its shard has refused the slot.
-const MOVED_DELAY: Duration = Duration::from_millis(20);
+/// Longest wait for a new slot map, before a shard that has refused a slot is tried again.
+const MOVED_DELAY: Duration = Duration::from_millis(200);
 
 pub struct RouterOptions {
     pub directory: Arc<Directory>,
@@ -63,6 +65,8 @@ pub struct Router {
     proposal_client: ProposalClient,
     pub(super) this: Weak<Self>,
     pub(super) barriers: Barriers,
+    /// When each shard was last read on another node, unless the local replica has passed a barrier since.
+    pub(super) remote_reads: Mutex<BTreeMap<u32, Instant>>,
     pub(super) searches: Searches,
     pub(super) background_searches: Searches,
     pub(super) diagnosis: Box<dyn Diagnosis>,
@@ -84,6 +88,7 @@ impl Router {
     pub(crate) fn new(options: RouterOptions, diagnosis: Box<dyn Diagnosis>) -> Arc<Self> {
         Arc::new_cyclic(|this| Self {
             this: this.clone(),
+            remote_reads: Mutex::default(),
             searches: Searches::default(),
             background_searches: Searches::in_background(),
             polls: PollForwarder::new(options.reservations.clone(), options.groups.config().round_trip),
@@ -136,16 +141,20 @@ impl Router {
             loop {
                 let shard = || vec![KeyValue::new("everstep.shard", i64::from(call.shard))];
                 let committing = self.commit_at_leader(&call, deadline, &mut unknown);
-                let committed = traces::step("propose", shard, committing).await?;
+                let committed = match traces::step("propose", shard, committing).await {
+                    Err(RouteError::Split) => {
+                        let owner = Box::pin(self.find_owner(call.shard, call.slot, deadline)).await;
+                        call.shard =
+                            owner.map_err(|error| unknown.clone().map_or(error, |why| RouteError::Unknown { why }))?;
+                        continue;
+                    }
+                    committed => committed?,
+                };
                 if needs_lease && self.directory.has_lease_ended() {
                     return Err(RouteError::Unknown { why: crate::ReadOnly::Unchecked.explain().into() });
                 }
-                if let Some(slot) = call.slot.filter(|_| committed.answer.moved) {
-                    let owner = Box::pin(self.find_owner(slot, deadline)).await;
-                    call.shard =
-                        owner.map_err(|error| unknown.clone().map_or(error, |why| RouteError::Unknown { why }))?;
                 // An op that needs several entries is proposed until it is finished.
-                } else if !committed.answer.repeat || Instant::now() >= deadline {
+                if !committed.answer.repeat || Instant::now() >= deadline {
                     return Ok(committed);
                 }
             }
@@ -169,13 +178,20 @@ impl Router {
     }
 
     /// Returns a slot's owner according to the latest slot map, after a shard has refused the slot.
-    pub(super) async fn find_owner(&self, slot: u16, deadline: Instant) -> Result<u32, RouteError> {
-        sleep(MOVED_DELAY).await;
-        if Instant::now() + MOVED_DELAY >= deadline {
-            return Err(RouteError::unavailable(format!("slot {slot} is moving to another shard")));
-        }
-        self.read_barrier(SYSTEM_SHARD, deadline).await?;
+    pub(super) async fn find_owner(&self, shard: u32, slot: Option<u16>, deadline: Instant) -> Result<u32, RouteError> {
+        let slot = slot.ok_or(RouteError::Split)?;
+        self.await_split(shard, deadline)
+            .await
+            .map_err(|_| RouteError::unavailable(format!("slot {slot} is moving to another shard")))?;
         Ok(self.directory.owner_of(slot))
+    }
+
+    /// Waits a moment for the slot map to name the children of a shard.
+    pub(super) async fn await_split(&self, shard: u32, deadline: Instant) -> Result<(), RouteError> {
+        let (mut changed, until) =
+            (self.directory.row_versions.watch_cluster(), deadline.min(Instant::now() + MOVED_DELAY));
+        while !self.directory.rows().is_split(shard) && timeout_at(until, changed.changed()).await.is_ok() {}
+        (Instant::now() < deadline).then_some(()).ok_or(RouteError::Split)
     }
 
     /// Returns the op's outcome if it is refused without being proposed, because the cluster is read-only or the op is
@@ -226,6 +242,9 @@ impl Router {
             )
             .await;
         match (outcome, unknown.clone()) {
+            (Some(Ok(Committed { answer: op::Answer { moved: true, .. }, .. }) | Err(RouteError::Split)), _) => {
+                Err(RouteError::Split)
+            }
             (Some(Ok(committed)), _) if !committed.answer.read_only => Ok(committed),
             (_, Some(why)) => {
                 Err(RouteError::Unknown { why: self.diagnosis.waits_at_entry(call.shard).unwrap_or(why) })
@@ -246,7 +265,9 @@ impl Router {
         let group = group.ok_or(ProposeError::NotLeader { leader: None })?;
         let call = EncodedOp::new(shard, op, QueryResults::new(), self.directory.format());
         match self.proposer.propose(&group, &call, None).await? {
-            committed if committed.answer.read_only => Err(ProposeError::NotLeader { leader: None }),
+            committed if committed.answer.read_only || committed.answer.moved => {
+                Err(ProposeError::NotLeader { leader: None })
+            }
             committed => Ok(committed),
         }
     }
@@ -306,14 +327,6 @@ impl Router {
             Some(Outcome::DiskFull(_)) => Attempt::Full,
             None => Attempt::Unknown(format!("node {leader} sent an empty answer")),
         }
-    }
-
-    /// Returns a read view with the writes to a target that this node has acknowledged. It may lack those of other nodes.
-    /// Returns `None` if this replica is missing, or known to be behind.
-    #[boxed]
-    pub async fn read_own_writes(&self, target: Target<'_>) -> Option<ReadView> {
-        let (group, slot) = (self.directory.replica(self.directory.shard_of(target))?, target.slot()?);
-        (!group.is_undecided(slot) && group.catch_up(Some(slot)).await).then(|| group.read_view())
     }
 
     /// Passes one read barrier: gets the read index from the leader and waits until it is applied here.
@@ -386,6 +399,7 @@ impl Router {
             async move { self.buffer_query_at(leader, shard, run, query).await }
         };
         match self.retry_at_leader(shard, deadline, tried, &mut None).await {
+            Some(Err(RouteError::Split)) => Ok(Buffered::Dispatch),
             Some(outcome) => outcome,
             None => Err(RouteError::unavailable("the query was not answered in time")),
         }
@@ -442,13 +456,22 @@ impl Router {
         F: FnMut(Leadership, u64) -> Fut,
         Fut: std::future::Future<Output = Attempt<T>>,
     {
-        if self.groups.group(shard).is_none() && !self.directory.data_shards().contains(&shard) {
-            return Some(Err(RouteError::unavailable(format!("shard {shard} is not on this node"))));
-        }
         let mut leadership = self.directory.leadership(shard);
         let mut retries = Retries::new(deadline);
+        let is_split = || self.directory.rows().is_split(shard);
         loop {
-            let leader = retries.leader(&mut leadership).await?;
+            if is_split() {
+                return Some(Err(RouteError::Split));
+            }
+            if self.directory.group(shard).is_none()
+                && !self.directory.rows().ranges.iter().any(|range| range.shard == shard)
+                && !is_split()
+            {
+                return Some(Err(RouteError::unavailable(format!("shard {shard} is not on this node"))));
+            }
+            let Some(leader) = retries.leader(&mut leadership).await else {
+                return is_split().then_some(Err(RouteError::Split));
+            };
             let (elsewhere, known) = (leader != self.directory.this_node(), *leadership.borrow());
             let tried = tokio::select! {
                 tried = timeout_at(deadline, attempt(known, leader)) => tried.ok(),

@@ -22,7 +22,7 @@ impl RowVersions {
         self.namespaces.send_modify(|version| *version += 1);
     }
 
-    pub(crate) fn watch_cluster(&self) -> watch::Receiver<u64> {
+    pub fn watch_cluster(&self) -> watch::Receiver<u64> {
         self.cluster.subscribe()
     }
 

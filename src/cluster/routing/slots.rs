@@ -19,15 +19,6 @@ impl SlotMap {
         shards.iter().all(|&shard| shard > 0).then_some(Self { shards })
     }
 
-    /// Divides the slots into equal ranges for the data shards 1..=`data_shards`.
-    pub fn even_ranges(data_shards: u32) -> Vec<state::SlotRange> {
-        let slots = u32::from(SLOTS);
-        let first = |shard: u32| (shard - 1) * slots / data_shards;
-        (1..=data_shards)
-            .map(|shard| state::SlotRange { first_slot: first(shard), last_slot: first(shard + 1) - 1, shard })
-            .collect()
-    }
-
     pub fn owner_of(&self, slot: u16) -> u32 {
         self.shards[usize::from(slot % SLOTS)]
     }
@@ -40,7 +31,7 @@ mod tests {
     #[test]
     fn even_ranges_cover_every_slot_once() {
         for data_shards in [1, 2, 3, 5, 16, 64] {
-            let ranges = SlotMap::even_ranges(data_shards);
+            let ranges = statemachine::split::layout::ranges(data_shards, []);
             let covered: u32 = ranges.iter().map(|range| range.last_slot - range.first_slot + 1).sum();
             assert_eq!(covered, u32::from(SLOTS));
             let map = SlotMap::from_ranges(&ranges).expect("no slot is without an owner");
@@ -54,7 +45,7 @@ mod tests {
 
     #[test]
     fn a_hole_or_a_slot_out_of_range_makes_no_map() {
-        let mut ranges = SlotMap::even_ranges(3);
+        let mut ranges = statemachine::split::layout::ranges(3, []);
         ranges.remove(1);
         assert_eq!(SlotMap::from_ranges(&ranges), None);
         let beyond = state::SlotRange { first_slot: 0, last_slot: u32::from(SLOTS), shard: 1 };

@@ -49,7 +49,7 @@ impl Watchers {
     pub fn watch(self: &Arc<Self>, run_id: &str, reader: Option<Reader>) -> Watch {
         let mut runs = self.runs.lock();
         if !runs.contains_key(run_id) && runs.len() >= WATCHED_MAX {
-            return Watch { registered: None, remote: None };
+            return Watch { registered: None, source: None, remote: None };
         }
         let watched = runs
             .entry(run_id.to_owned())
@@ -57,6 +57,7 @@ impl Watchers {
         watched.watches += 1;
         let progress = watched.progress.subscribe();
         Watch {
+            source: None,
             remote: None,
             registered: Some(Registered {
                 progress,
@@ -84,35 +85,50 @@ impl Watchers {
 impl Directory {
     /// Starts to watch a run, here or at its shard's leader. The caller must read the run after this call.
     pub fn watch(self: &Arc<Self>, target: Target<'_>, run_id: &str) -> Watch {
-        let shard = self.shard_of(target);
+        self.watch_in(
+            self.shard_of(target),
+            target.slot(),
+            WatchRunRequest { run_id: run_id.into(), only_close: false },
+        )
+    }
+
+    /// Like [`Self::watch`], but a leader does not report the changes that leave the run open.
+    pub fn watch_close(self: &Arc<Self>, target: Target<'_>, run_id: &str) -> Watch {
+        self.watch_in(self.shard_of(target), target.slot(), WatchRunRequest { run_id: run_id.into(), only_close: true })
+    }
+
+    fn watch_in(self: &Arc<Self>, shard: u32, slot: Option<u16>, run: WatchRunRequest) -> Watch {
+        let source = slot.map(|slot| Source { directory: self.clone(), run: run.clone(), slot, shard });
         if let Some(group) = self.replica(shard) {
-            return self.watchers.watch(run_id, Some(group.add_reader(target.slot())));
+            return Watch { source, ..self.watchers.watch(&run.run_id, Some(group.add_reader(slot))) };
         }
-        let of_one_leader = move |(directory, run_id): (Arc<Self>, String)| {
+        let of_one_leader = move |(directory, run): (Arc<Self>, WatchRunRequest)| {
             let mut leadership = directory.leader_hints.watch(shard);
             let leader = leadership.borrow_and_update().leader;
-            let opened = stream::once(async move { directory.notices_from(leader?, run_id).await });
+            let opened = stream::once(async move { directory.notices_from(leader?, run).await });
             let notices =
                 opened.filter_map(ready).flatten().chain(stream::once(async { sleep(RECONNECT_DELAY).await }));
             notices.take_until(async move { leadership.changed().await })
         };
-        let notices = stream::repeat((self.clone(), run_id.to_owned())).flat_map(of_one_leader);
-        Watch { registered: None, remote: Some(notices.ready_chunks(NOTICES_MAX).map(drop).boxed()) }
+        let notices = stream::repeat((self.clone(), run)).flat_map(of_one_leader);
+        Watch { source, registered: None, remote: Some(notices.ready_chunks(NOTICES_MAX).map(drop).boxed()) }
     }
 
-    async fn notices_from(&self, node: u64, run_id: String) -> Option<BoxStream<'static, ()>> {
+    async fn notices_from(&self, node: u64, run: WatchRunRequest) -> Option<BoxStream<'static, ()>> {
         if node == self.this_node() {
-            return Some(self.notices(&run_id));
+            return Some(self.notices(run));
         }
-        let opened =
-            self.peers.client_for(node, Traffic::Polls).ok()?.watch_run(WatchRunRequest { run_id }).await.ok()?;
+        let opened = self.peers.client_for(node, Traffic::Polls).ok()?.watch_run(run).await.ok()?;
         Some(opened.into_inner().take_while(|notice| ready(notice.is_ok())).map(drop).boxed())
     }
 
     /// Yields whenever a run of a led shard may have changed. The first notice covers the time before this call.
-    pub(crate) fn notices(&self, run_id: &str) -> BoxStream<'static, ()> {
-        let later = stream::unfold(self.watchers.watch(run_id, None), |mut watch| async {
-            watch.changed().await;
+    pub(crate) fn notices(&self, WatchRunRequest { run_id, only_close }: WatchRunRequest) -> BoxStream<'static, ()> {
+        let later = stream::unfold(self.watchers.watch(&run_id, None), move |mut watch| async move {
+            match only_close {
+                true => watch.may_have_closed().await,
+                false => watch.changed().await,
+            }
             Some(((), watch))
         });
         stream::iter([()]).chain(later).boxed()
@@ -124,6 +140,15 @@ pub struct Watch {
     registered: Option<Registered>,
     /// The notices of the shard's leader, on a node without a replica.
     remote: Option<BoxStream<'static, ()>>,
+    source: Option<Source>,
+}
+
+/// The shard in which a run is watched.
+struct Source {
+    directory: Arc<Directory>,
+    run: WatchRunRequest,
+    slot: u16,
+    shard: u32,
 }
 
 struct Registered {
@@ -151,6 +176,13 @@ impl Watch {
 
     /// Returns when the run has changed since the last call. May also return without a change: call it in a loop.
     pub async fn changed(&mut self) {
+        if let Some(Source { directory, run, slot, shard }) = &self.source {
+            let owner = directory.owner_of(*slot);
+            if owner != *shard || (self.remote.is_none() && directory.replica(owner).is_none()) {
+                *self = directory.watch_in(owner, Some(*slot), run.clone());
+                return;
+            }
+        }
         match (&mut self.registered, &mut self.remote) {
             // The result does not matter: the caller reads the run again after a change, a timeout or a closed channel.
             (Some(registered), _) => drop(timeout(WAKE_INTERVAL, registered.progress.changed()).await),

@@ -38,7 +38,7 @@ pub async fn propose(router: &Router, complete: Complete, not_before: i64, deadl
     router.directory.require("Nexus operations", Rule::Nexus).map_err(|why| unavailable(&why))?;
     let of = complete.operation.clone().unwrap_or_default();
     let target = Target::Workflow { namespace_id: &of.namespace_id, workflow_id: &of.workflow_id };
-    let caught_up = router.catch_up_with(router.directory.shard_of(target), not_before, deadline).await;
+    let caught_up = router.catch_up_with(target, not_before, deadline).await;
     caught_up.map_err(|error| unavailable(&error.to_string()))?;
     let op = Op { kind: Some(op::Kind::Nexus(NexusOp { kind: Some(Kind::Complete(complete)) })) };
     let committed = router.propose(target, op, deadline).await.map_err(|error| unavailable(&error.to_string()))?;

@@ -197,7 +197,7 @@ pub(super) async fn commit(shard: u32, router: &Router, result: op::Kind) -> Res
             Err(error) => tracing::debug!(shard, %error, "the result of a request was not committed; retrying"),
         }
         sleep(RETRY_DELAY).await;
-        if !router.directory.leads(shard) {
+        if !router.directory.leads(shard) || router.directory.is_retired(shard) {
             return Ok(false);
         }
     }

@@ -65,7 +65,7 @@ fn metrics_page(readiness: Readiness) -> Response {
 /// leader of at least one shard. Requiring all leaders would be worse: a Kubernetes Service without ready pods refuses
 /// all requests, including those for healthy shards.
 pub(super) async fn follow(server: &Arc<Server>, readiness: &watch::Sender<Readiness>, voters_min: usize) {
-    while server.node_status().replicas.iter().any(|replica| replica.voters.len() < voters_min) {
+    while server.status().await.shards.iter().any(|shard| shard.voters.len() < voters_min) {
         sleep(VOTERS_INTERVAL).await;
     }
     until_a_leader_answers(server).await;

@@ -291,7 +291,7 @@ impl RaftNetworkV2<C> for Client {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<C>, StreamingError<C>> {
-        let sent = snapshot::send(self.peer.snapshot.clone(), self.shard, &vote, snapshot.snapshot, option.soft_ttl());
+        let sent = snapshot::send(&self.peer, self.shard, &vote, snapshot.snapshot, option.soft_ttl());
         tokio::select! {
             vote = sent => match vote {
                 Ok(vote) => Ok(SnapshotResponse::new(vote)),

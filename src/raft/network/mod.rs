@@ -28,6 +28,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use client::Factory;
+use everstep_base::rate_limit::Pacer;
 use parking_lot::Mutex;
 pub use recipients::Recipients;
 
@@ -45,6 +46,7 @@ pub struct Peer {
     control: Control,
     bulk: Arc<Connection>,
     snapshot: Arc<Connection>,
+    snapshot_pacer: Arc<Pacer>,
     /// Shards in which this peer is known to have lost acknowledged entries.
     shards_with_losses: Mutex<BTreeSet<u32>>,
 }
@@ -62,12 +64,19 @@ pub struct Peers {
     directory: Arc<dyn PeerDirectory>,
     /// Time without a response after which a connection is considered dead.
     answer_timeout: Duration,
+    snapshot_pacer: Arc<Pacer>,
     peers: Mutex<BTreeMap<u64, Arc<Peer>>>,
 }
 
 impl Peers {
-    pub fn new(identity: Arc<Identity>, directory: Arc<dyn PeerDirectory>, answer_timeout: Duration) -> Arc<Self> {
-        Arc::new(Self { identity, directory, answer_timeout, peers: Mutex::default() })
+    pub fn new(
+        identity: Arc<Identity>,
+        directory: Arc<dyn PeerDirectory>,
+        answer_timeout: Duration,
+        snapshot_bytes_per_second: u64,
+    ) -> Arc<Self> {
+        let snapshot_pacer = Arc::new(Pacer::per_second(snapshot_bytes_per_second as f64));
+        Arc::new(Self { identity, directory, answer_timeout, snapshot_pacer, peers: Mutex::default() })
     }
 
     pub fn is_cut(&self, node: u64) -> bool {
@@ -88,6 +97,7 @@ impl Peers {
                 control: Control::new(connection(), self.answer_timeout),
                 bulk: connection(),
                 snapshot: connection(),
+                snapshot_pacer: self.snapshot_pacer.clone(),
                 shards_with_losses: Mutex::default(),
             })
         };

@@ -3,13 +3,14 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use everstep_base::rate_limit::Pacer;
+use parking_lot::Mutex;
 use proto::everstep::peer::v1::{snapshot_chunk, SnapshotChunk, SnapshotHeader};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::super::types::RaftVote;
 use super::super::{codec, metric};
-use super::connection::Connection;
 use crate::storage::{blocking, Checkpoint, SnapshotReader, StoreError};
 
 const CHUNK_BYTES: usize = 1 << 20;
@@ -32,12 +33,13 @@ impl From<String> for Failure {
 
 /// Sends the snapshot and waits until it is installed. Returns the follower's vote.
 pub async fn send(
-    connection: Arc<Connection>,
+    peer: &super::Peer,
     shard: u32,
     vote: &RaftVote,
     checkpoint: Arc<Checkpoint>,
     ttl: Duration,
 ) -> Result<RaftVote, Failure> {
+    let connection = &peer.snapshot;
     let bytes: u64 = checkpoint.manifest().files.iter().map(|file| file.size).sum();
     let timeout = ttl + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN);
     let header =
@@ -51,8 +53,17 @@ pub async fn send(
     let (started, last) = (Instant::now(), checkpoint.last());
     // Logged at debug level, because the attempt repeats for as long as the follower is down.
     tracing::debug!(shard, to = connection.target(), bytes, ?last, "sending a snapshot");
-    let reader = tokio::spawn(feed(checkpoint, header, chunks));
-    match tokio::time::timeout(timeout, connected.client.install_snapshot(request)).await {
+    let deadline = Arc::new(Mutex::new(tokio::time::Instant::now() + timeout));
+    let reader = tokio::spawn(feed(checkpoint, header, chunks, peer.snapshot_pacer.clone(), deadline.clone()));
+    let mut call = std::pin::pin!(connected.client.install_snapshot(request));
+    let answered = loop {
+        let until = *deadline.lock();
+        match tokio::time::timeout_at(until, &mut call).await {
+            Err(_) if *deadline.lock() > until => {}
+            answered => break answered,
+        }
+    };
+    match answered {
         Ok(Ok(reply)) => {
             metrics::counter!(metric::SNAPSHOTS_SENT).increment(1);
             let took = started.elapsed();
@@ -77,6 +88,8 @@ async fn feed(
     checkpoint: Arc<Checkpoint>,
     header: SnapshotHeader,
     queue: mpsc::Sender<SnapshotChunk>,
+    pacer: Arc<Pacer>,
+    deadline: Arc<Mutex<tokio::time::Instant>>,
 ) -> Result<(), StoreError> {
     let chunk = |kind| SnapshotChunk { kind: Some(kind) };
     if queue.send(chunk(snapshot_chunk::Kind::Header(header))).await.is_err() {
@@ -89,6 +102,10 @@ async fn feed(
             .map_err(|error| StoreError::io("reading a snapshot", error))?;
         chunks = rest;
         let Some(data) = read? else { return Ok(()) };
+        // Many snapshots may share the rate, so the wait for it does not count towards the timeout.
+        let asked = tokio::time::Instant::now();
+        pacer.take(data.len() as f64).await;
+        *deadline.lock() += asked.elapsed();
         if queue.send(chunk(snapshot_chunk::Kind::Data(data.into()))).await.is_err() {
             return Ok(());
         }

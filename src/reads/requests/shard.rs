@@ -19,7 +19,12 @@ impl Read for GetShard {
 
     fn run(&self, rows: &dyn Kv, _: InTime<'_>) -> Decided<Self::Output> {
         let row = tables::shard_row(rows)?;
-        Ok(ShardState { time: row.time, seal_number: row.access.seal_number, is_standby: row.access.is_standby })
+        Ok(ShardState {
+            time: row.time,
+            seal_number: row.access.seal_number,
+            is_standby: row.access.is_standby,
+            standby: tables::standby(rows)?,
+        })
     }
 }
 
@@ -29,6 +34,7 @@ impl Search for GetShard {
             time: one.time.max(other.time),
             seal_number: one.seal_number.max(other.seal_number),
             is_standby: one.is_standby || other.is_standby,
+            standby: None,
         }
     }
 }
@@ -79,7 +85,7 @@ impl Search for CountRunning {
     fn merge(&self, mut one: Self::Output, other: Self::Output) -> Self::Output {
         one.queues.resize_with(self.queues.len(), Running::default);
         for (sum, part) in one.queues.iter_mut().zip(other.queues) {
-            sum.tasks += part.tasks;
+            sum.tasks = sum.tasks.wrapping_add(part.tasks);
             sum.still_ready.extend(part.still_ready);
         }
         one

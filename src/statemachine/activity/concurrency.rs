@@ -29,7 +29,8 @@ pub(super) fn uncount(ctx: &mut Context<'_, '_>, owner: &impl Owner, activity: &
 fn add(ctx: &mut Context<'_, '_>, owner: &impl Owner, queue: &str, change: i64) {
     let namespace_id = owner.metadata().namespace_id;
     let read = tables::running_tasks(ctx.txn, namespace_id, queue);
-    let count = ctx.defer(read).saturating_add_signed(change);
+    let add = if ctx.has(Rule::Splits) { u64::wrapping_add_signed } else { u64::saturating_add_signed };
+    let count = add(ctx.defer(read), change);
     tables::put_running_tasks(ctx.txn, namespace_id, queue, count);
 }
 

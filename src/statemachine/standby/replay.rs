@@ -50,6 +50,10 @@ pub(super) fn replay(ctx: &mut Context<'_, '_>, op: &Replay, mut row: Standby) -
         }
     }
     let after = tables::shard_row(ctx.txn)?;
+    if after.access.is_retired {
+        ctx.shard.access.is_retired = true;
+        effects.push(Effect::ClusterChanged);
+    }
     (row.shard_row, ctx.now) = (after.encode().into(), ctx.now.max(after.time));
     ctx.txn.suspect.clear();
     ctx.txn.budget = Budget::default();

@@ -34,6 +34,9 @@ pub fn switch_format(ctx: &mut Context<'_, '_>, op: &SwitchFormat) -> Decided<an
         tables::cluster(ctx.txn)?.ok_or_else(|| Reject::failed_precondition("there is no cluster yet"))?;
     if op.format > cluster.feature_level {
         cluster.feature_level = op.format;
+        if ctx.has(Rule::ReplicasOnVoters) && super::placement::has_replicas_on_voters(&cluster) {
+            super::placement::unsettle_all(ctx)?;
+        }
         tables::put_cluster(ctx.txn, &cluster);
         ctx.txn.effect(Effect::ClusterChanged);
     }

@@ -132,11 +132,11 @@ fn is_leaving(member: &state::Member) -> bool {
     member.state() == MemberState::Leaving
 }
 
-fn may_vote(place: &state::Placement, node_id: u64) -> bool {
+pub(super) fn may_vote(place: &state::Placement, node_id: u64) -> bool {
     place.voters.contains(&node_id) || place.previous.contains(&node_id)
 }
 
-fn changed(ctx: &mut Context<'_, '_>) -> Decided<answer::Kind> {
+pub(super) fn changed(ctx: &mut Context<'_, '_>) -> Decided<answer::Kind> {
     ctx.txn.effect(Effect::ClusterChanged);
     Ok(answer::Kind::Done(Done {}))
 }

@@ -172,6 +172,7 @@ fn a_restored_cluster_has_only_its_new_members() {
     shard.done(remove(3, 0));
     let nodes = vec![node(2), node(3)];
     let restore = RestoreCluster {
+        layout: None,
         cluster_id: "copy".into(),
         uuid: "new".into(),
         node_id: 3,
@@ -192,7 +193,7 @@ fn a_surviving_node_becomes_the_whole_cluster() {
     let mut shard = Shard::of(3);
     shard.place(1, &[1, 2, 3]);
     shard.done(remove(2, 0));
-    let recover = |uuid: &str| Kind::RecoverCluster(RecoverCluster { node_id: 2, uuid: uuid.into() });
+    let recover = |uuid: &str| Kind::RecoverCluster(RecoverCluster { node_id: 2, uuid: uuid.into(), layout: None });
     shard.done(recover("first"));
     assert_eq!([1, 2, 3].map(|id| shard.state(id)), [MemberState::Removed, MemberState::Active, MemberState::Removed]);
     assert_eq!(tables::nodes(&shard.0).expect("readable"), [node(2)]);

@@ -11,6 +11,7 @@ pub mod placement;
 pub mod queue_config;
 pub mod recover;
 pub mod restore;
+pub mod shards;
 pub mod sweep;
 
 #[cfg(test)]

@@ -3,8 +3,11 @@
 //! planner or leader from undoing a later change.
 
 use super::members::refuse;
+use crate::op::SetReplicas;
 use crate::op::{answer, Done, PlaceShard, PreferLeader, SettleShard};
 use crate::reject::Decided;
+use crate::split::layout;
+use crate::Rule;
 use crate::{state, tables, Context, Effect};
 
 /// Sets the voters of a shard. The previous voters may vote until the shard has settled.
@@ -12,6 +15,12 @@ pub fn place(ctx: &mut Context<'_, '_>, op: &PlaceShard) -> Decided<answer::Kind
     let before = tables::placement(ctx.txn, op.shard)?.unwrap_or_default();
     if before.version != op.version {
         return refuse(format!("the placement of shard {} has changed in the meantime", op.shard));
+    }
+    if ctx.has(Rule::Splits)
+        && before.version == 0
+        && layout::end_of(&tables::cluster(ctx.txn)?.unwrap_or_default().splits, op.shard).is_some()
+    {
+        return refuse(format!("shard {} was split", op.shard));
     }
     if op.voters.is_empty() {
         return refuse(format!("shard {} needs at least one voter", op.shard));
@@ -23,14 +32,7 @@ pub fn place(ctx: &mut Context<'_, '_>, op: &PlaceShard) -> Decided<answer::Kind
     previous.extend(before.voters);
     previous.sort_unstable();
     previous.dedup();
-    let row = state::Placement {
-        shard: op.shard,
-        voters,
-        version: before.version + 1,
-        settled: before.settled,
-        preferred_leader: before.preferred_leader,
-        previous,
-    };
+    let row = state::Placement { shard: op.shard, voters, version: before.version + 1, previous, ..before };
     put(ctx, &row)
 }
 
@@ -41,6 +43,7 @@ pub fn settle(ctx: &mut Context<'_, '_>, op: &SettleShard) -> Decided<answer::Ki
         return Ok(answer::Kind::Done(Done {}));
     }
     row.settled = op.version;
+    row.from_backup = false;
     row.previous.clear();
     if !row.voters.contains(&row.preferred_leader) {
         row.preferred_leader = 0;
@@ -58,6 +61,34 @@ pub fn prefer(ctx: &mut Context<'_, '_>, op: &PreferLeader) -> Decided<answer::K
     }
     row.preferred_leader = op.node_id;
     put(ctx, &row)
+}
+
+/// Chooses which nodes have replicas. Every placement has to settle again, because a node drops its replica once a settled
+/// placement says that its group has let it go.
+pub fn set_replicas(ctx: &mut Context<'_, '_>, op: &SetReplicas) -> Decided<answer::Kind> {
+    let Some(cluster) = tables::cluster(ctx.txn)? else { return refuse("there is no cluster yet") };
+    if cluster.replicas != op.replicas {
+        tables::put_cluster(ctx.txn, &state::Cluster { replicas: op.replicas, ..cluster });
+        unsettle_all(ctx)?;
+    }
+    super::members::changed(ctx)
+}
+
+pub(super) fn unsettle_all(ctx: &mut Context<'_, '_>) -> Decided<()> {
+    for state::Placement { shard, voters, version, .. } in tables::placements(ctx.txn)? {
+        place(ctx, &PlaceShard { shard, voters, version })?;
+    }
+    Ok(())
+}
+
+/// Returns whether only the voters of a data shard have its replicas.
+pub fn has_replicas_on_voters(cluster: &state::Cluster) -> bool {
+    match cluster.replicas() {
+        state::Replicas::Unspecified => {
+            cluster.first_format.min(cluster.feature_level) >= Rule::ReplicasOnVoters.since().number()
+        }
+        chosen => chosen == state::Replicas::Voters,
+    }
 }
 
 fn put(ctx: &mut Context<'_, '_>, row: &state::Placement) -> Decided<answer::Kind> {

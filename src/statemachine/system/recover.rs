@@ -1,10 +1,11 @@
-//! Recovers a cluster from its only surviving node. By the time this op is applied, that node is the only voter of each
+//! Recovers a cluster from its surviving nodes. By the time this op is applied, one of them is the only voter of each
 //! Raft group; the op removes the lost nodes from the system shard's rows too.
 
 use super::members::refuse;
 use crate::op::{answer, Done, RecoverCluster};
 use crate::reject::Decided;
 use crate::state::MemberState;
+use crate::Rule;
 use crate::{state, tables, Context, Effect};
 
 /// Removes the lost nodes. Their ids can't be used again, and the cluster gets a new UUID, so that they can't
@@ -18,9 +19,15 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &RecoverCluster) -> Decided<answer:
     // Switch to the entry's format: the surviving node knows it, and no other node is left to ask.
     cluster.feature_level = ctx.format.number();
     cluster.survival = None;
+    let layout = op.layout.as_ref().filter(|_| ctx.has(Rule::Splits));
+    super::shards::reset(ctx, &mut cluster, op.node_id, layout)?;
+    if layout.is_some() {
+        cluster.recovered = ctx.now;
+    }
     tables::put_cluster(ctx.txn, &cluster);
     for node in tables::nodes(ctx.txn)? {
-        let is_left = node.node_id == op.node_id;
+        let is_left =
+            node.node_id == op.node_id || layout.is_some_and(|layout| layout.survivors.contains(&node.node_id));
         let known = tables::member(ctx.txn, node.node_id)?;
         let mut member = known.unwrap_or_else(|| state::Member { node_id: node.node_id, ..Default::default() });
         member.set_state(if is_left { MemberState::Active } else { MemberState::Removed });
@@ -31,20 +38,7 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &RecoverCluster) -> Decided<answer:
             tables::delete_node(ctx.txn, node.node_id);
         }
     }
-    place_on_one(ctx, op.node_id)?;
+
     ctx.txn.effect(Effect::ClusterChanged);
     Ok(answer::Kind::Done(Done {}))
-}
-
-/// Makes the node the only voter of every shard.
-pub(super) fn place_on_one(ctx: &mut Context<'_, '_>, node_id: u64) -> Decided<()> {
-    for mut place in tables::placements(ctx.txn)? {
-        place.version += 1;
-        place.settled = place.version;
-        place.voters = vec![node_id];
-        place.previous.clear();
-        place.preferred_leader = 0;
-        tables::put_placement(ctx.txn, &place);
-    }
-    Ok(())
 }

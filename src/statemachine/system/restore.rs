@@ -1,13 +1,11 @@
 //! Turns a backup's rows into a new cluster. The new nodes have cast no Raft votes yet, so they may reuse earlier node
 //! ids.
 
-use super::recover::place_on_one;
 use crate::op::{answer, Done, RestoreCluster};
 use crate::reject::Decided;
 use crate::{tables, Context, Effect, Reject, Rule};
 
-/// Replaces all members by the given nodes. Node `op.node_id` holds all shards; the others get replicas once they are
-/// up.
+/// Replaces all members by the given nodes. Each shard begins with one voter, and gets more once the others are up.
 pub fn decide(ctx: &mut Context<'_, '_>, op: &RestoreCluster) -> Decided<answer::Kind> {
     let cluster = tables::cluster(ctx.txn)?;
     let mut cluster = cluster.ok_or_else(|| Reject::failed_precondition("the backup contains no cluster"))?;
@@ -22,6 +20,8 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &RestoreCluster) -> Decided<answer:
     }
     // The goal was set for other nodes, and the promotion was that of another cluster.
     cluster.survival = None;
+    let layout = op.layout.as_ref().filter(|_| ctx.has(Rule::Splits));
+    super::shards::reset(ctx, &mut cluster, op.node_id, layout)?;
     if ctx.has(Rule::Standby) && !ctx.shard.access.is_standby {
         tables::delete_standby(ctx.txn);
     }
@@ -35,7 +35,7 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &RestoreCluster) -> Decided<answer:
     for node in &op.nodes {
         super::cluster::store_node(ctx, node);
     }
-    place_on_one(ctx, op.node_id)?;
+
     ctx.txn.effect(Effect::ClusterChanged);
     Ok(answer::Kind::Done(Done {}))
 }

@@ -4,6 +4,8 @@
 
 use crate::op::{answer, Done, EndSweep};
 use crate::reject::Decided;
+use crate::split::layout;
+use crate::state::Cluster;
 use crate::state::{Namespace, Sweep};
 use crate::{tables, Context, Effect, Fault};
 
@@ -27,7 +29,7 @@ pub fn end(ctx: &mut Context<'_, '_>, op: &EndSweep) -> Decided<answer::Kind> {
     }
     sweep.shards_done.push(op.shard);
     let cluster = tables::cluster(ctx.txn)?.ok_or_else(|| Fault::corrupt("cluster row", "missing"))?;
-    let over = (1..=cluster.data_shards).all(|shard| sweep.shards_done.contains(&shard));
+    let over = shards_left(&cluster, sweep).is_empty();
     let (drop, wakes) = (sweep.drop, sweep.wake.is_some());
     if over {
         row.sweep = None;
@@ -40,6 +42,13 @@ pub fn end(ctx: &mut Context<'_, '_>, op: &EndSweep) -> Decided<answer::Kind> {
         tables::put_namespace(ctx.txn, &row);
     }
     done
+}
+
+/// Returns the data shards that have yet to apply a sweep. The children of a shard that has applied it need not.
+pub fn shards_left(cluster: &Cluster, sweep: &Sweep) -> Vec<u32> {
+    let is_left = |shard: &u32| !sweep.shards_done.contains(shard);
+    let ranges = layout::ranges(cluster.data_shards, cluster.splits.iter().filter(|split| is_left(&split.parent)));
+    ranges.iter().map(|range| range.shard).filter(is_left).collect()
 }
 
 fn remove(ctx: &mut Context<'_, '_>, row: &Namespace) -> Decided<()> {

@@ -46,6 +46,10 @@ pub fn put_placement(txn: &mut Txn<'_>, row: &state::Placement) {
     txn.put(key(Table::Placement).raw(&row.shard.to_be_bytes()).done(), row.encode_to_vec());
 }
 
+pub fn delete_placement(txn: &mut Txn<'_>, shard: u32) {
+    txn.delete(key(Table::Placement).raw(&shard.to_be_bytes()).done());
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -29,6 +29,10 @@ fn number(kv: &dyn Kv, key: &[u8]) -> Result<u64, Fault> {
     Ok(u64::from_be_bytes(bytes))
 }
 
+pub fn last_outbox_id(kv: &dyn Kv) -> Result<u64, Fault> {
+    number(kv, &KeyWriter::new(SHARD_WIDE, Table::Outbox).done())
+}
+
 /// Returns a new id for a message of this shard. Ids only grow, and the new one is at least `least`.
 pub fn next_outbox_id(txn: &mut Txn<'_>, least: u64) -> Result<u64, Fault> {
     let key = KeyWriter::new(SHARD_WIDE, Table::Outbox).done();

@@ -293,3 +293,14 @@ pub fn delete_update(txn: &mut Txn<'_>, key: RunKey, update_id: &str) {
 pub fn delete_run(txn: &mut Txn<'_>, key: RunKey) {
     txn.delete(key.in_table(Table::Run).done());
 }
+
+/// Deletes all rows of a small shard-wide table.
+pub fn clear(txn: &mut Txn<'_>, table: Table) -> Result<(), Fault> {
+    let (prefix, mut keys) = (KeyWriter::new(crate::slot::SHARD_WIDE, table).done(), Vec::new());
+    txn.scan(&prefix, &prefix_end(&prefix), &mut |key, _| {
+        keys.push(key.to_vec());
+        true
+    })?;
+    keys.into_iter().for_each(|key| txn.delete(key));
+    Ok(())
+}

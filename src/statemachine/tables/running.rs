@@ -2,6 +2,9 @@
 //!
 //! The key is `[0xFFFF][RunningTasks][namespace id 16][task queue name]`, and the value is a u64. A count of zero has
 //! no row.
+//!
+//! A count cannot be divided, so a split gives it to the first child, and the others' counts wrap below zero. Only the
+//! wrapping sum over all shards has a meaning.
 
 use super::{id_bytes, KeyWriter, Table};
 use crate::slot::SHARD_WIDE;

@@ -4,7 +4,9 @@
 //! |-----------|--------|------------------|
 //! | ShardTime | (none) | [`ShardRow`]     |
 //! | Standby   | (none) | standby::Standby |
+//! | Lineage   | (none) | state::Lineage   |
 
+use crate::state::{Lineage, Split};
 use proto::everstep::standby::v1::Standby;
 use proto::Message;
 
@@ -37,6 +39,8 @@ pub struct Access {
     /// Grows by one whenever the cluster is sealed or unsealed.
     pub seal_number: u32,
     pub is_standby: bool,
+    /// The shard was split, and its rows never change again.
+    pub is_retired: bool,
 }
 
 impl Access {
@@ -48,6 +52,11 @@ impl Access {
         self.is_standby || self.is_sealed()
     }
 
+    /// Returns whether the shard answers for a slot, or without a slot, for anything.
+    pub fn serves(self, slot: Option<u32>) -> bool {
+        !self.is_retired && slot.is_none_or(|slot| self.owns(slot))
+    }
+
     pub fn owns(self, slot: u32) -> bool {
         self.slots.is_none_or(|(first, last)| (u32::from(first)..=u32::from(last)).contains(&slot))
     }
@@ -55,6 +64,7 @@ impl Access {
 
 const HAS_SLOTS: u8 = 1;
 const IS_STANDBY: u8 = 2;
+const IS_RETIRED: u8 = 4;
 
 impl ShardRow {
     /// The time takes eight bytes. From format 2 on, four bytes with the format follow, so that a binary that knows only
@@ -66,8 +76,9 @@ impl ShardRow {
             value.extend(self.format.number().to_be_bytes());
         }
         if self.access != Access::default() || self.lost_at != 0 {
-            let Access { slots, seal_number, is_standby } = self.access;
-            value.push(if slots.is_some() { HAS_SLOTS } else { 0 } | if is_standby { IS_STANDBY } else { 0 });
+            let Access { slots, seal_number, is_standby, is_retired } = self.access;
+            let flag = |flag, is_set| if is_set { flag } else { 0 };
+            value.push(flag(HAS_SLOTS, slots.is_some()) | flag(IS_STANDBY, is_standby) | flag(IS_RETIRED, is_retired));
             let (first, last) = slots.unwrap_or_default();
             value.extend(first.to_be_bytes().into_iter().chain(last.to_be_bytes()).chain(seal_number.to_be_bytes()));
         }
@@ -96,6 +107,7 @@ impl ShardRow {
                 slots: (flags & HAS_SLOTS != 0).then_some((u16::from_be_bytes([f0, f1]), u16::from_be_bytes([l0, l1]))),
                 seal_number: u32::from_be_bytes([s0, s1, s2, s3]),
                 is_standby: flags & IS_STANDBY != 0,
+                is_retired: flags & IS_RETIRED != 0,
             },
             _ => return Err(damaged()),
         };
@@ -128,13 +140,22 @@ pub fn delete_standby(txn: &mut Txn<'_>) {
     txn.delete(key(Table::Standby));
 }
 
+/// Returns the splits that have led to this shard, oldest first. In a retired shard, its own is the last.
+pub fn lineage(kv: &dyn Kv) -> Result<Vec<Split>, Fault> {
+    Ok(read::<Lineage>(kv, "lineage row", &key(Table::Lineage))?.unwrap_or_default().splits)
+}
+
+pub fn put_lineage(txn: &mut Txn<'_>, splits: Vec<Split>) {
+    txn.put(key(Table::Lineage), Lineage { splits }.encode_to_vec());
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn the_bytes_of_the_shard_row_never_change() {
-        let access = Access { slots: Some((1, 258)), seal_number: 3, is_standby: true };
+        let access = Access { slots: Some((1, 258)), seal_number: 3, is_standby: true, is_retired: false };
         let row = ShardRow { time: 7, format: Format::V3, access, lost_at: 0 };
         let bytes = [0, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0, 3, 3, 0, 1, 1, 2, 0, 0, 0, 3];
         assert_eq!((row.encode(), ShardRow::decode(&bytes).ok()), (bytes.to_vec(), Some(row)));

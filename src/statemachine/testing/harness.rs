@@ -28,10 +28,12 @@ pub enum Mode {
     Forgetful,
     /// After every line the state is written to bytes and read again, and the leader starts from the tables.
     Reopened,
+    /// Every op also runs on the child of a split.
+    Split,
 }
 
 impl Mode {
-    pub const ALL: [Self; 4] = [Self::Plain, Self::Doubled, Self::Forgetful, Self::Reopened];
+    pub const ALL: [Self; 5] = [Self::Plain, Self::Split, Self::Doubled, Self::Forgetful, Self::Reopened];
 }
 
 #[derive(Debug)]
@@ -132,6 +134,9 @@ impl Harness {
     /// Adds a proposal to the log. Both replicas apply it, and the leader receives its effects.
     pub(super) fn commit(&mut self, proposal: &Proposal) -> Outcome {
         let outcome = apply_to(&mut self.kv, proposal).expect("no fault");
+        if self.mode == Mode::Split && self.format.has(crate::Rule::Splits) {
+            super::splits::check(&self.replica, proposal, &self.kv);
+        }
         let same = apply_to(&mut self.replica, proposal).expect("no fault");
         assert_eq!(outcome, same, "replicas answer alike");
         assert_eq!(self.kv, self.replica, "replicas hold the same bytes");

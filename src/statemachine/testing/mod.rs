@@ -23,6 +23,7 @@ mod properties;
 mod running_tasks;
 mod schedules;
 pub mod script;
+mod splits;
 mod standalone;
 mod updates;
 

@@ -4,6 +4,7 @@
 use axum::response::Response;
 use axum::Extension;
 use everstep_base::version;
+use everstep_cluster::splits;
 use everstep_cluster::{failover, problems, survival, NodeState};
 use maud::{html, Markup};
 use prost_types::Timestamp;
@@ -29,10 +30,12 @@ pub(crate) async fn page(Extension(api): User) -> Result<Page, ErrorPage> {
         @if problems.is_empty() { p { (label("green", "Healthy")) " as node " (status.answered_by) " sees it." } }
         @for problem in failover::role(&status).iter().chain(&problems) { p.note { (problem) } }
         p #survival { (survival::summary(&status)) }
+        @if let Some(what) = splits::progress(&status) { p.note #split { "Splitting: " (what) "." } }
+        @for advice in splits::advice(&status) { p.soft { (advice) } }
         (super::quarantine::table(&status))
         h2 { "Nodes" }
         div.scroll tabindex="0" { table {
-            thead { tr { th { "Node" } th { "State" } th { "Leads" } th { "API" } th { "Peers" } th { "Version" } th { "Up for" } th { "Disk free" } th { "Log sync" } th title="the longest to another node" { "Round trip" } th {} } }
+            thead { tr { th { "Node" } th { "State" } th { "Leads" } th { "Data shards" } th { "API" } th { "Peers" } th { "Version" } th { "Up for" } th { "Disk free" } th { "Log sync" } th title="the longest to another node" { "Round trip" } th {} } }
             tbody { @for node in &status.nodes {
                 @let leads = status.shards.iter().filter(|shard| shard.leader == node.node_id).count();
                 (node_row(node, leads, may_change))
@@ -40,7 +43,7 @@ pub(crate) async fn page(Extension(api): User) -> Result<Page, ErrorPage> {
         } }
         h2 { "Shards" }
         div.scroll tabindex="0" { table {
-            thead { tr { th { "Shard" } th { "Leader" } th title="rises with each election" { "Term" } th { "Committed" } th { "Replicas and their lag" } th {} } }
+            thead { tr { th { "Shard" } th { "Leader" } th title="rises with each election" { "Term" } th { "Committed" } th { "Slots" } th { "Size" } th { "Replicas and their lag" } th {} } }
             tbody { @for shard in &status.shards { (shard_row(shard, may_change)) } }
         } }
         p.soft { "How all of this changed over time is in the dashboards for Grafana that come with Everstep." }
@@ -62,6 +65,7 @@ fn node_row(node: &NodeStatus, leads: usize, may_change: bool) -> Markup {
             td.count { (id) }
             td { (label(colour, state.name())) @if !node.location.is_empty() { " in " (node.location) } }
             td.count { (leads) }
+            td { @if node.up { (stored(node)) } }
             td { (node.api_address) }
             td { (node.peer_address) }
             td title=[node.up.then(|| format!("data formats {}", version::formats(node.format)))] { (node.version) " " span.soft { (node.commit) } }
@@ -77,7 +81,7 @@ fn node_row(node: &NodeStatus, leads: usize, may_change: bool) -> Markup {
             } }
         }
         @for replica in node.replicas.iter().filter(|replica| !replica.stopped.is_empty()) {
-            tr { td {} td.red colspan="10" { "Shard " (replica.shard) " stopped here: " (replica.stopped) } }
+            tr { td {} td.red colspan="11" { "Shard " (replica.shard) " stopped here: " (replica.stopped) } }
         }
     }
 }
@@ -95,7 +99,9 @@ fn shard_row(shard: &ShardStatus, may_change: bool) -> Markup {
             td { @if shard.leader == 0 { (label("red", "None")) } @else { "node " (shard.leader) } }
             td.count { (shard.term) }
             td.count { (shard.committed) }
-            td { @for replica in &shard.replicas { (replica_label(replica)) " " } }
+            td.count { @if shard.slots > 0 { (shard.slots) } }
+            td.count { @if shard.bytes > 0 { (bytes(shard.bytes.cast_signed())) } }
+            td { @for replica in &shard.replicas { (replica_label(shard, replica)) " " } }
             td { @if may_change && shard.voters.len() > 1 {
                 form.inline id={ "prefer-" (id) } method="post" action=(Link::to(&["cluster"])) {
                     (request_id())
@@ -111,13 +117,23 @@ fn shard_row(shard: &ShardStatus, may_change: bool) -> Markup {
     }
 }
 
-fn replica_label(replica: &ShardReplica) -> Markup {
+fn stored(node: &NodeStatus) -> String {
+    let shards = node.replicas.iter().filter(|replica| replica.shard != 0).map(|replica| replica.shard.to_string());
+    shards.reduce(|all, next| format!("{all}, {next}")).unwrap_or_else(|| "none".into())
+}
+
+fn replica_label(shard: &ShardStatus, replica: &ShardReplica) -> Markup {
+    let change = match (replica.learner, shard.target.is_empty() || shard.target.contains(&replica.node_id)) {
+        (true, true) => " arriving",
+        (false, false) => " leaving",
+        (true, false) | (false, true) => "",
+    };
     let colour = match (replica.up, replica.lag) {
         (false, _) => "red",
         (true, 0) => "green",
         (true, _) => "orange",
     };
-    label(colour, html! { "node " (replica.node_id) @if replica.up && replica.lag > 0 { " −" (replica.lag) } })
+    label(colour, html! { "node " (replica.node_id) (change) @if replica.up && replica.lag > 0 { " −" (replica.lag) } })
 }
 
 pub(crate) async fn change(Extension(api): User, body: String) -> Result<Response, ErrorPage> {

@@ -23,9 +23,9 @@ pub fn names(input: &[u8]) {
             assert!(segment.first.saturating_sub(1) <= last && last < segment.last, "{segment:?} after entry {last}");
             last = segment.last;
         }
-        assert!(objects.snapshots_for(snapshot.time).iter().all(|found| found.time <= snapshot.time));
+        assert!(objects.snapshots_for(snapshot.time, None).iter().all(|found| found.time <= snapshot.time));
     }
-    assert!(objects.lost_entries().iter().all(|lost| lost.first <= lost.last));
+    assert!(objects.lost_entries(None).iter().all(|lost| lost.first <= lost.last));
 }
 
 /// Input: a log segment, or its content. Entries survive a round trip, and a damaged segment never decodes to different

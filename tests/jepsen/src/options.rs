@@ -89,6 +89,10 @@ pub struct Run {
     /// Keep a standby cluster. At the end of the load, kill all nodes, promote the standby, and compare both clusters.
     #[arg(long, conflicts_with_all = ["tls", "restores"])]
     pub disaster: bool,
+    /// Start the nodes with this released binary. Under the load and the faults, upgrade them, grow to three times the nodes and
+    /// twelve shards, and remove the oldest nodes again.
+    #[arg(long, value_name = "PROGRAM", conflicts_with_all = ["tls", "disaster"])]
+    pub grow_from: Option<PathBuf>,
     /// Use mTLS on all ports.
     #[arg(long, conflicts_with_all = ["sdk", "sdk_go"])]
     pub tls: bool,

@@ -114,7 +114,8 @@ fn plan_of(options: &Run, folder: &Path) -> anyhow::Result<cluster::Plan> {
     let kinds = options.kinds();
     let clocks = options.disaster || kinds.iter().any(|kind| kind.moves_clocks());
     let steps = options.steps();
-    let spares = steps.iter().map(Step::newcomers).sum::<u64>();
+    let spares =
+        steps.iter().map(Step::newcomers).sum::<u64>() + options.grow_from.as_ref().map_or(0, |_| 2 * options.nodes);
     let around = options.net == NetMode::Proxy && kinds.iter().any(|kind| kind.is_of_network());
     ensure!(spares == 0 || !around, "nodes that join are not behind proxies: with faults of the network, --net netns");
     ensure!(
@@ -134,7 +135,7 @@ fn plan_of(options: &Run, folder: &Path) -> anyhow::Result<cluster::Plan> {
     let (geography, two_sites) = (options.geography.clone(), kinds.contains(&Kind::Switch));
     check_sites(options, spares)?;
     Ok(cluster::Plan {
-        everstep,
+        everstep: options.grow_from.as_ref().map_or(Ok(everstep), |released| cluster::install(released, folder))?,
         folder: folder.to_owned(),
         nodes: options.nodes,
         spares: if two_sites { options.nodes } else { spares },
@@ -193,9 +194,15 @@ async fn load(
 
     let steps = options.steps();
     let length = Duration::from_secs(options.time);
-    let (load, (mut faults, mut broken)) =
-        tokio::join!(tokio::time::sleep(length), nemesis::run(cluster, &recorder, &steps));
-    let () = load;
+    let growth = async {
+        match options.grow_from {
+            Some(_) => cluster.grow_and_shrink(&options.everstep).await,
+            None => Ok(()),
+        }
+    };
+    let ((), grown, (mut faults, broken)) =
+        tokio::join!(tokio::time::sleep(length), growth, nemesis::run(cluster, &recorder, &steps));
+    let mut broken = broken.or(grown.err().map(|error| Broken::by("while growing", &error)));
     if options.failover_limits {
         // The last fault is measured by the writes that follow it.
         tokio::time::sleep(failover::KILL_PAUSE_MAX).await;

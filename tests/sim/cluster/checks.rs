@@ -30,7 +30,10 @@ pub fn no_node_has_exited(site: &Site) {
 /// Returns the shards as the nodes with the latest logs see them.
 pub async fn shards(site: &Site) -> Vec<ShardStatus> {
     let statuses = join_all(site.running().into_iter().map(status)).await;
+    let split =
+        BTreeSet::from_iter(statuses.iter().flatten().flat_map(|status| &status.splits).map(|split| split.parent));
     let mut seen = Vec::from_iter(statuses.into_iter().flatten().flat_map(|status| status.shards));
+    seen.retain(|shard| !split.contains(&shard.shard));
     seen.sort_by_key(|shard| (shard.committed, shard.term, shard.leader));
     BTreeMap::from_iter(seen.into_iter().map(|shard| (shard.shard, shard))).into_values().collect()
 }
@@ -111,7 +114,10 @@ pub async fn truth(site: &Site, load: &Load) {
 /// Requires that these nodes have the same rows in every shard, as `everstep cluster scrub` finds out.
 pub async fn replicas_are_equal(nodes: &[u64]) {
     eventually(120, "progress", async || {
-        let compare = async |ShardStatus { shard, committed, .. }| {
+        let compare = async |ShardStatus { shard, committed, replicas, .. }| {
+            let nodes = Vec::from_iter(
+                nodes.iter().copied().filter(|node| replicas.iter().any(|replica| replica.node_id == *node)),
+            );
             let request = ShardDigestsRequest { shard, index: committed + 32 };
             let asked = nodes.iter().map(async |&node| within(35, admin(node).shard_digests(request)).await);
             let digests =

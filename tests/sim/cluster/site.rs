@@ -56,6 +56,11 @@ impl Site {
         self
     }
 
+    /// Replaces `peers` by `join` on all nodes.
+    pub fn forget_founders(&mut self) {
+        self.founders = 0..=0;
+    }
+
     pub fn zone(node: u64) -> u64 {
         node % 3
     }

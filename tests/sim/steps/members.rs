@@ -129,7 +129,7 @@ pub fn assign_slots(world: &mut World, random: &mut Random) -> Checked {
 
 pub fn recover(world: &mut World, random: &mut Random) -> Checked {
     let Some(&node_id) = random.pick(&member_ids(world)?) else { return Ok(()) };
-    let op = op::RecoverCluster { node_id, uuid: world.fresh("uuid") };
+    let op = op::RecoverCluster { node_id, uuid: world.fresh("uuid"), layout: None };
     world.call_in_turn(random, SYSTEM, Kind::RecoverCluster(op)).map(drop)
 }
 
@@ -141,10 +141,16 @@ pub fn restore(world: &mut World, random: &mut Random) -> Checked {
         node_id: 1,
         nodes,
         frozen: false,
+        layout: random.percent(50).then(op::Layout::default),
     };
     if !is_reject(&world.call_in_turn(random, SYSTEM, Kind::RestoreCluster(op))?) {
         // The nodes of a restored cluster may have the ids of removed ones.
         world.ledger.removed_nodes.clear();
     }
     Ok(())
+}
+
+pub fn set_replicas(world: &mut World, random: &mut Random) -> Checked {
+    let replicas = random.one_of([0, 1, 2, 99]);
+    call(world, random, Kind::SetReplicas(op::SetReplicas { replicas }))
 }

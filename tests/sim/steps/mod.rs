@@ -19,6 +19,7 @@ pub mod operations;
 pub mod operators;
 pub mod resets;
 pub mod schedules;
+mod splits;
 pub mod standalone;
 pub mod standby;
 pub mod sweeps;
@@ -178,6 +179,8 @@ kinds! {
     PreferLeader 1 Members => members::prefer,
     SetSurvival 1 Members since Locations => members::set_survival,
     AssignSlots 1 Members since SlotRanges => members::assign_slots,
+    SetReplicas 1 Members since ReplicasOnVoters => members::set_replicas,
+    Split 2 Members since Splits => splits::split_a_copy,
     SealCluster 1 Members since Standby => standby::seal_and_unseal,
     Standby 2 Members since Standby => standby::begin_or_promote,
     RecoverCluster 1 Members => members::recover,

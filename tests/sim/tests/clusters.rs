@@ -51,3 +51,23 @@ fn a_write_acknowledged_just_before_a_crash_outlasts_an_old_image() {
 fn one_cluster_writes_after_a_failover() {
     passes(&["8"], "signals");
 }
+
+#[test]
+fn shards_split_and_replicas_move_during_faults() {
+    passes(&["1000001"], "splits");
+}
+
+#[test]
+fn a_backup_restores_the_moments_of_a_split() {
+    passes(&["1000004"], "splits");
+}
+
+#[test]
+fn a_standby_follows_a_split() {
+    passes(&["1000005"], "splits");
+}
+
+#[test]
+fn several_nodes_recover_their_cluster() {
+    passes(&["1000007"], "splits");
+}

@@ -28,7 +28,8 @@ pub async fn refuse_only_copy(neighbours: &Neighbours, directory: &Path) -> anyh
     // A log that cannot be read is the copy of nothing.
     for (shard, committed) in blocking::in_place(|| committed(directory, is_rolled_back)).unwrap_or_default() {
         let mut applied = answers.iter().filter_map(|answer| answer.hashes.get(&shard)).flat_map(|all| &all.entries);
-        is_confirmed &= applied.clone().any(|entry| entry.index >= committed.index);
+        is_confirmed &= answers.iter().any(|answer| answer.split_shards.contains(&shard))
+            || applied.clone().any(|entry| entry.index >= committed.index);
         ensure!(
             !applied.any(|entry| exclude_each_other(id(entry), committed)),
             "this node was removed, but its cluster lacks entry {} of shard {shard}, which may be committed. This node may \

@@ -57,7 +57,7 @@ impl Cluster {
     }
 
     /// Waits until a leaving node is out of the cluster's member list and votes in no shard.
-    async fn gone(&self, old: u64) -> anyhow::Result<()> {
+    pub(super) async fn gone(&self, old: u64) -> anyhow::Result<()> {
         self.until(&format!("node {old} has left"), |status| {
             let gone = status.nodes.iter().all(|node| node.node_id != old);
             gone && status.shards.iter().all(|shard| shard.settled && !shard.voters.contains(&old))

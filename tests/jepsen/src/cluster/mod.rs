@@ -8,6 +8,7 @@
 
 mod another;
 mod geography;
+mod growth;
 mod layout;
 mod logs;
 mod members;
@@ -38,6 +39,7 @@ use process::Process;
 
 pub use another::STRANGER;
 pub use geography::Geography;
+pub use growth::install;
 pub use layout::Addresses;
 
 /// Settings of the cluster under test.
@@ -81,6 +83,8 @@ pub struct Cluster {
     plan: Plan,
     pub net: Net,
     pub tls: tls::Tls,
+    /// Held during a fault, which restarts its nodes, and by others that end nodes.
+    pub turn: tokio::sync::Mutex<()>,
     /// Keeps the proxies alive: a proxy stops listening when dropped.
     _proxies: Vec<Proxy>,
     /// All past, current and future members.
@@ -143,7 +147,18 @@ impl Cluster {
         let (members, spares) = (Mutex::new(members), Mutex::new(spares));
         let (complaints, slept_millis) = (Mutex::default(), AtomicI64::new(0));
         let tls = tls::Tls::create(&plan).await?;
-        Ok(Arc::new(Self { plan, net, tls, _proxies: proxies, nodes, members, spares, complaints, slept_millis }))
+        Ok(Arc::new(Self {
+            plan,
+            net,
+            tls,
+            turn: Default::default(),
+            _proxies: proxies,
+            nodes,
+            members,
+            spares,
+            complaints,
+            slept_millis,
+        }))
     }
 
     pub async fn start_all(&self) -> anyhow::Result<()> {

@@ -22,6 +22,9 @@ impl Cluster {
             if other.nodes.iter().filter(|node| node.up).count() > best.nodes.iter().filter(|node| node.up).count() {
                 best.nodes.clone_from(&other.nodes);
             }
+            if other.splits.len() > best.splits.len() {
+                best.splits = other.splits;
+            }
             for shard in other.shards {
                 match best.shards.iter_mut().find(|known| known.shard == shard.shard) {
                     Some(known) if (shard.term, shard.leader != 0) > (known.term, known.leader != 0) => *known = shard,
@@ -30,6 +33,7 @@ impl Cluster {
                 }
             }
         }
+        best.shards.retain(|shard| best.splits.iter().all(|split| split.parent != shard.shard));
         Some(best)
     }
 

@@ -37,6 +37,7 @@ pub async fn run(cluster: &Arc<Cluster>, recorder: &Arc<Recorder>, steps: &[Step
     let mut faults: Vec<Fault> = Vec::new();
     for step in steps {
         tokio::time::sleep(step.calm).await;
+        let _turn = cluster.turn.lock().await;
         let turn = faults.iter().filter(|fault| fault.kind == step.kind).count();
         let made = together(cluster, recorder, step, turn).await;
         let whole = match &made {

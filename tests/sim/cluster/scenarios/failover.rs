@@ -18,7 +18,7 @@ use crate::world::{self, percent, pick, require};
 use crate::{bucket, checks, machines};
 
 /// By this much a shard's time can be ahead of the clients'.
-const CLOCK_ERROR: Duration = Duration::from_millis(100);
+pub const CLOCK_ERROR: Duration = Duration::from_millis(100);
 
 pub async fn run() {
     let (primary, standby) = (Site::new(1..=3, Some(pick(&[1, 1, 5]))), Site::new(101..=pick(&[101, 103]), None));
@@ -47,12 +47,16 @@ pub async fn run() {
     }
 }
 
-fn storage() -> Storage {
+pub fn storage() -> Storage {
     Storage::open(bucket::LOCATION).expect("it is simulated")
 }
 
 async fn restore(site: &Site, standby: bool) {
-    let (config, options) = (site.config(site.nodes[0]), RestoreOptions { standby, ..Default::default() });
+    restore_with(site, RestoreOptions { standby, ..Default::default() }).await;
+}
+
+pub async fn restore_with(site: &Site, options: RestoreOptions<'_>) {
+    let config = site.config(site.nodes[0]);
     let restored =
         async || everstep_backup::restore(&storage(), options, &config).await.map_err(|error| format!("{error:#}"));
     eventually(60, "progress", restored).await;
@@ -92,7 +96,7 @@ async fn copied_until() -> Option<Duration> {
     Some(Duration::from_nanos((stored.latest().expect("it was restored before") - START).unsigned_abs()) - CLOCK_ERROR)
 }
 
-async fn planned(primary: &Site, standby: &Site) -> Option<Duration> {
+pub async fn planned(primary: &Site, standby: &Site) -> Option<Duration> {
     faults::inject([slow_bucket(primary), slow_bucket(standby), vec![faults::crash(primary.nodes[0])]].concat()).await;
     let seal = async || within(30, admin(primary.nodes[1]).seal_cluster(SealClusterRequest::default())).await;
     eventually(60, "progress", async || seal().await.map_err(|error| error.to_string())).await;
@@ -193,7 +197,7 @@ async fn beside_a_paused_primary(primary: &Site, standby: &Site) -> Option<Durat
 }
 
 /// The standby falls behind, the primary is lost, and it returns after the promotion.
-async fn after_a_disaster(primary: &Site, standby: &Site) -> Option<Duration> {
+pub async fn after_a_disaster(primary: &Site, standby: &Site) -> Option<Duration> {
     faults::inject(faults::of_bucket(&standby.nodes)).await;
     seconds(pick(&[3, 40])).await;
     sleep(world::up_to(1000)).await;

@@ -114,7 +114,7 @@ async fn operate(site: &mut Site) {
     world::note(format!("the operator is told {:?}", answer.map_err(|error| error.message().to_owned())));
 }
 
-async fn episode(site: &Site, load: &Load, length: u64) {
+pub async fn episode(site: &Site, load: &Load, length: u64) {
     for _ in 0..pick(&[1, 1, 2, 3]) {
         sleep(world::up_to(pick(&[0, 2000, 12_000]))).await;
         faults::inject(faults::random(&site.nodes)).await;
@@ -147,7 +147,7 @@ async fn a_spare_has_the_votes(site: &Site) {
     }
 }
 
-async fn backup_catches_up() {
+pub async fn backup_catches_up() {
     let (storage, now) = (everstep_backup::Storage::open(bucket::LOCATION).expect("it is simulated"), clock::wall());
     eventually(300, "progress", async || {
         let stored = everstep_backup::select(&storage, None).await.map_err(|error| error.to_string())?;

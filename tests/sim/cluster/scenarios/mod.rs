@@ -1,10 +1,26 @@
 //! What happens in a run. The seed's last digit chooses the scenario, and the seed all its details.
 
 mod failover;
+mod growth;
 mod lost_disks;
 mod mishaps;
 
+/// The seeds from this one on move replicas and split shards.
+const FIRST_OF_GROWTH: u64 = 1_000_000;
+
 pub async fn of_seed(seed: u64) {
+    if seed >= FIRST_OF_GROWTH {
+        return match seed % 10 {
+            0 => growth::under_faults(&[3600]).await,
+            1 | 2 => growth::under_faults(&[1, 4]).await,
+            3 => growth::under_faults(&[4, 25, 60]).await,
+            4 => growth::restored_within_a_split().await,
+            5 | 6 => growth::with_a_standby().await,
+            7 => growth::recovered_from_several_nodes().await,
+            8 => growth::stale_voter_meets_a_new_replica().await,
+            _ => growth::founder_without_its_shards().await,
+        };
+    }
     let hides_replicas = seed / 10 % 3 == 2;
     match seed % 10 {
         0 if seed.is_multiple_of(1000) => mishaps::election_on_a_hung_disk().await,

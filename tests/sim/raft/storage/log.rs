@@ -204,6 +204,14 @@ impl ShardLog {
         Ok(())
     }
 
+    pub fn tombstone(&self) -> Option<LogId> {
+        None
+    }
+
+    pub fn erase(&self, _at_least: LogId, _done: Done) -> Result<(), StoreError> {
+        unreachable!("only the cluster simulation drops replicas")
+    }
+
     pub fn is_in_memory(&self, from: u64) -> bool {
         self.lock().rows.last().is_none_or(|last| from + TAIL_ENTRIES > last.index)
     }

@@ -20,7 +20,8 @@ mod syncer;
 
 pub use checkpoint::{Checkpoint, SnapshotReader, SnapshotReceiver};
 pub use everstep_storage::{
-    metric, DiskState, DiskWaits, LogEntry, LogId, Meta, StorageConfig, StoreError, Vote, Work,
+    metric, DiskState, DiskWaits, LogEntry, LogId, Meta, ReplicaDirectory, StorageConfig, StoreError, Vote, Work,
+    FIRST_ENTRY,
 };
 pub use log::{LogStore, ShardLog};
 pub use log_watermark::LogWatermark;

@@ -74,6 +74,10 @@ impl StateStore {
         Ok(())
     }
 
+    pub fn has_readers(&self) -> bool {
+        false
+    }
+
     pub fn file_bytes(&self) -> u64 {
         0
     }

@@ -1,0 +1,118 @@
+//! `everstep cluster shards` and `everstep cluster replicas`, which let a cluster's capacity grow with its nodes.
+
+use std::cell::Cell;
+
+use anyhow::ensure;
+use everstep_base::output::Output;
+use everstep_cluster::splits::{describe, progress, shard_count};
+use proto::everstep::admin::v1::{
+    ChangeResponse, ClusterStatusResponse, SetReplicasRequest, ShardStatus, SplitShardsRequest,
+};
+use serde_json::json;
+use statemachine::state;
+
+use super::change::{report, wait, Waiting};
+use super::Nodes;
+
+#[derive(clap::Args)]
+pub(super) struct Shards {
+    /// The number of data shards. A multiple of the current number gives shards of equal size. The current number cancels
+    /// the splits that have not begun.
+    count: u32,
+    /// Check whether the shards can be split, and print the splits, without changing anything.
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    nodes: Nodes,
+    #[command(flatten)]
+    waiting: Waiting,
+}
+
+impl Shards {
+    pub(super) async fn run(self, output: Output) -> anyhow::Result<()> {
+        let (Self { count, dry_run, nodes, waiting }, mut splits) = (self, Vec::new());
+        let answer = nodes.any().await?.split_shards(SplitShardsRequest { shards: count, dry_run }).await;
+        report(
+            answer.map(|answer| {
+                answer.map(|planned| {
+                    splits = planned.splits;
+                    ChangeResponse::default()
+                })
+            }),
+            "",
+        )?;
+        let result = if dry_run {
+            splits.iter().try_for_each(|split| output.step(&describe(split)))?;
+            format!("the cluster would have {count} data shards; nothing was changed")
+        } else if waiting.no_wait && !splits.is_empty() {
+            format!("the cluster is splitting its shards into {count}")
+        } else {
+            // A node that is behind still shows the earlier number, so another one counts only after this one.
+            let was_set = Cell::new(false);
+            let is_over = |status: &ClusterStatusResponse| {
+                was_set.set(was_set.get() || status.wanted_shards >= count);
+                was_set.get() && progress(status).is_none()
+            };
+            wait(&nodes, waiting.timeout, &is_over, "", output).await?;
+            let reached = shard_count(&nodes.status().await?);
+            ensure!(reached == count, "another number was set meanwhile, and the cluster has {reached} data shards");
+            format!("the cluster has {count} data shards")
+        };
+        let child = |child: &state::SlotRange| json!({ "id": child.shard, "first_slot": child.first_slot, "last_slot": child.last_slot });
+        let splits = splits.iter().map(
+            |split| json!({ "parent": split.parent, "children": Vec::from_iter(split.children.iter().map(child)) }),
+        );
+        output.print(
+            &format!("{result}\n"),
+            &json!({ "result": result, "dry_run": dry_run, "splits": Vec::from_iter(splits) }),
+        )
+    }
+}
+
+#[derive(clap::Args)]
+pub(super) struct Replicas {
+    /// The nodes that store a data shard.
+    on: Holders,
+    #[command(flatten)]
+    nodes: Nodes,
+    #[command(flatten)]
+    waiting: Waiting,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+enum Holders {
+    /// The three or five nodes that the survival goal needs. The others delete their replicas.
+    Voters,
+    /// Every node. More nodes then add no capacity.
+    All,
+}
+
+impl Replicas {
+    pub(super) async fn run(self, output: Output) -> anyhow::Result<String> {
+        let (replicas, who) = match self.on {
+            Holders::Voters => (state::Replicas::Voters, "only its voters"),
+            Holders::All => (state::Replicas::All, "all nodes"),
+        };
+        let answer = self.nodes.any().await?.set_replicas(SetReplicasRequest { replicas: replicas.into() }).await;
+        let begun = report(answer, &format!("each data shard is to be stored by {who}"))?;
+        if self.waiting.no_wait {
+            return Ok(begun);
+        }
+        output.step(&begun)?;
+        let is_over = |status: &ClusterStatusResponse| {
+            let is_placed = |shard: &ShardStatus| {
+                let mut nodes = status.nodes.iter();
+                shard.settled
+                    && nodes.all(|node| {
+                        let has_it =
+                            node.replicas.iter().any(|replica| replica.shard == shard.shard && replica.applied > 0);
+                        node.up && has_it == (self.on == Holders::All || shard.voters.contains(&node.node_id))
+                    })
+            };
+            status.replicas_on_voters == (self.on == Holders::Voters) && status.shards.iter().skip(1).all(is_placed)
+        };
+        let missed = "the choice is recorded, but not all nodes have followed it yet: see `everstep cluster status`";
+        wait(&self.nodes, self.waiting.timeout, &is_over, missed, output).await?;
+        Ok(format!("each data shard is stored by {who}"))
+    }
+}

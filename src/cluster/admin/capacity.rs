@@ -1,0 +1,60 @@
+//! The RPCs that change the number of shards, and which nodes have their replicas.
+
+use proto::everstep::admin::v1 as admin;
+use statemachine::op::change_shards::Step;
+use statemachine::op::op::Kind;
+use statemachine::op::SetReplicas;
+use statemachine::split::layout::SHARDS_MAX;
+use statemachine::state::Replicas;
+use statemachine::Rule;
+use tonic::Status;
+
+use super::service::AdminService;
+use crate::membership::{room_for_all, splits, Objection, Rows};
+
+impl AdminService {
+    pub(super) async fn set_replicas(
+        &self,
+        request: admin::SetReplicasRequest,
+    ) -> Result<admin::ChangeResponse, Status> {
+        self.require("choices of replicas", Rule::ReplicasOnVoters).await?;
+        match request.replicas() {
+            Replicas::Unspecified => return Err(Status::invalid_argument("replicas: must be `voters` or `all`")),
+            Replicas::All => self.checked(|rows, status| room_for_all(rows, status).map_err(Objection::Always)).await?,
+            Replicas::Voters => {}
+        }
+        self.commit(Kind::SetReplicas(SetReplicas { replicas: request.replicas })).await?;
+        Ok(admin::ChangeResponse::default())
+    }
+
+    pub(super) async fn split_shards(
+        &self,
+        request: admin::SplitShardsRequest,
+    ) -> Result<admin::SplitShardsResponse, Status> {
+        let admin::SplitShardsRequest { shards, dry_run } = request;
+        if !(1..=SHARDS_MAX).contains(&shards) {
+            return Err(Status::invalid_argument(format!("a cluster has 1 to {SHARDS_MAX} data shards, not {shards}")));
+        }
+        self.require("splits", Rule::Splits).await?;
+        let check = |_: &Rows, status: &admin::ClusterStatusResponse| {
+            let least = splits::shard_count(status)
+                + status.planned_split.as_ref().map_or(0, |split| split.children.len() as u32 - 1);
+            if shards < least {
+                let planned = if status.planned_split.is_some() { " after its planned split" } else { "" };
+                return Err(Objection::Always(format!(
+                    "the cluster has {least} data shards{planned}, and shards cannot be merged"
+                )));
+            }
+            let splits = Vec::from_iter(splits::to_come(status, shards));
+            match splits.iter().filter(|_| shards > least).find_map(|split| splits::obstacle(status, split.parent)) {
+                Some(why) => Err(Objection::WhileDown(format!("no shard is split, because {why}"))),
+                None => Ok(splits),
+            }
+        };
+        let splits = self.checked(check).await?;
+        if !dry_run {
+            self.commit(splits::op(Step::Want(shards))).await?;
+        }
+        Ok(admin::SplitShardsResponse { splits })
+    }
+}

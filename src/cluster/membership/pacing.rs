@@ -1,0 +1,155 @@
+//! Decides when a planned move of a replica may begin: repairs first, a few for each node, and only onto free disk.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use proto::everstep::admin::v1::ClusterStatusResponse;
+use proto::everstep::admin::v1::{BackupStatus, NodeStatus};
+use statemachine::split::layout;
+use statemachine::state::MemberState;
+
+use super::plan::{voter_count, PlanInput};
+use super::Rows;
+
+/// How many snapshots a node sends or receives at a time.
+const MOVES_PER_NODE_MAX: usize = 2;
+
+/// The free space of the nodes, and the sizes of the shards that a move would copy. Unknown ones hinder no move.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(super) struct Disks {
+    free: BTreeMap<u64, u64>,
+    sizes: BTreeMap<u32, u64>,
+}
+
+impl Disks {
+    pub(super) fn of(rows: &Rows, status: &ClusterStatusResponse) -> Self {
+        let known = status.nodes.iter().filter(|node| node.disk_free_bytes > 0);
+        let copied = status.shards.iter().filter(|shard| !rows.is_everywhere(shard.shard));
+        let mut disks = Self {
+            free: known.map(|node| (node.node_id, usable(node))).collect(),
+            sizes: copied.map(|shard| (shard.shard, shard.bytes)).collect(),
+        };
+        arrivals(rows).for_each(|(shard, node)| disks.take(node, shard));
+        disks
+    }
+
+    pub(super) fn has_room(&self, node: u64, shard: u32) -> bool {
+        self.free.get(&node).zip(self.sizes.get(&shard)).is_none_or(|(free, bytes)| *free >= room_for(*bytes))
+    }
+
+    /// Returns the planned replicas that no longer fit onto their nodes.
+    pub(super) fn overflowing<'r>(&'r self, rows: &'r Rows) -> impl Iterator<Item = (u32, u64)> + 'r {
+        arrivals(rows).filter(|(_, node)| self.free.get(node) == Some(&0))
+    }
+
+    fn take(&mut self, node: u64, shard: u32) {
+        if let Some((free, bytes)) = self.free.get_mut(&node).zip(self.sizes.get(&shard)) {
+            *free = free.saturating_sub(*bytes);
+        }
+    }
+
+    /// Fails with the reason unless all these replicas fit onto their nodes.
+    pub(super) fn check(mut self, replicas: impl IntoIterator<Item = (u32, u64)>) -> Result<(), String> {
+        replicas.into_iter().try_for_each(|(shard, node)| match self.has_room(node, shard) {
+            true => {
+                self.take(node, shard);
+                Ok(())
+            }
+            false => Err(no_room(node, shard, self.sizes[&shard])),
+        })
+    }
+}
+
+/// Returns a node's free disk space beyond its reserve.
+pub(super) fn usable(node: &NodeStatus) -> u64 {
+    node.disk_free_bytes.saturating_sub(node.disk_reserve_bytes)
+}
+
+/// Returns the status of the continuous backup, which the system shard's leader runs.
+pub(super) fn backup_of(status: &ClusterStatusResponse) -> Option<&BackupStatus> {
+    let leader = status.shards.first()?.leader;
+    status.nodes.iter().find(|node| node.node_id == leader)?.backup.as_ref()
+}
+
+/// Returns the voters of each shard that have the entries which the backup needs next. A new replica's log begins later. A
+/// failing backup does not hold up the removal of a node.
+pub(super) fn log_holders(rows: &Rows, status: &ClusterStatusResponse) -> BTreeMap<u32, BTreeSet<u64>> {
+    let mut holders = BTreeMap::<_, BTreeSet<_>>::new();
+    let Some(backup) = backup_of(status) else { return holders };
+    for node in status.nodes.iter().filter(|node| {
+        crate::health::liveness::is_up(node)
+            && (backup.error.is_empty() || rows.state(node.node_id) != MemberState::Leaving)
+    }) {
+        for replica in node
+            .replicas
+            .iter()
+            .filter(|its| !rows.is_everywhere(its.shard) && rows.has_steady_replica(node.node_id, its.shard))
+        {
+            if replica.applied > 0 && backup.copied.get(replica.shard as usize) >= Some(&replica.purged) {
+                holders.entry(replica.shard).or_default().insert(node.node_id);
+            }
+        }
+    }
+    holders
+}
+
+/// Returns the free space that new files of this size need. Compactions write them a second time.
+pub(super) fn room_for(bytes: u64) -> u64 {
+    bytes.saturating_mul(2)
+}
+
+pub(super) fn no_room(node: u64, shard: u32, bytes: u64) -> String {
+    format!("node {node} lacks the {} MB of free disk that shard {shard} needs", room_for(bytes).div_ceil(1_000_000))
+}
+
+/// Fails with the reason unless every node has room for every shard.
+pub(crate) fn room_for_all(rows: &Rows, status: &ClusterStatusResponse) -> Result<(), String> {
+    let all = rows.shards().into_iter().flat_map(|shard| rows.nodes.iter().map(move |&node| (shard, node)));
+    Disks::of(rows, status).check(all.filter(|&(shard, node)| !rows.needs_replica(node, shard)))
+}
+
+/// Returns the replicas that are being copied, each with its new node.
+fn arrivals(rows: &Rows) -> impl Iterator<Item = (u32, u64)> + '_ {
+    let changing =
+        rows.placements.values().filter(|place| !place.previous.is_empty() && !rows.is_everywhere(place.shard));
+    changing.flat_map(|place| {
+        place.voters.iter().filter(|node| !place.previous.contains(node)).map(|&node| (place.shard, node))
+    })
+}
+
+/// Returns the most urgent of these changes of voters that may begin now.
+pub(super) fn next_change(
+    rows: &Rows,
+    input: &PlanInput,
+    mut changes: Vec<(u32, BTreeSet<u64>)>,
+) -> Option<(u32, BTreeSet<u64>)> {
+    // Only the first voters of a new shard can get its rows, from their replicas of its parent.
+    let is_founding = |shard: u32| {
+        let mut children = layout::end_of(&rows.splits, shard).into_iter().flat_map(|split| &split.children);
+        rows.is_unfounded(shard) || children.any(|child| rows.is_unfounded(child.shard))
+    };
+    let lacks_room = |shard: u32, voters: &BTreeSet<u64>| {
+        let staying = rows.placements[&shard].voters.iter().filter(|node| input.up.contains(node)).count();
+        voters.len() < voter_count(input, shard, voters).min(staying)
+    };
+    changes.retain(|(shard, voters)| !is_founding(*shard) && !lacks_room(*shard, voters));
+    changes.retain(|(shard, voters)| input.log_holders.get(shard).is_none_or(|holders| !holders.is_disjoint(voters)));
+    let missing = |(shard, voters): &(u32, BTreeSet<u64>)| {
+        voters.len().saturating_sub(input.voters_now[shard].intersection(&input.up).count())
+    };
+    changes.sort_by_key(|change| std::cmp::Reverse(missing(change)));
+    // A shard without a quorum copies nothing, and must not hold up the others.
+    let has_quorum = |shard: &u32| {
+        everstep_base::quorum::has_quorum(&rows.placements[shard].previous.iter().copied().collect(), &input.up)
+    };
+    let under_way = Vec::from_iter(arrivals(rows).filter(|(shard, node)| has_quorum(shard) && input.up.contains(node)));
+    changes.into_iter().find(|(shard, voters)| {
+        let is_free = |node: &u64| {
+            let others = under_way
+                .iter()
+                .filter(|(other, to)| other != shard && (to == node || input.leaders.get(other) == Some(node)));
+            others.count() < MOVES_PER_NODE_MAX
+        };
+        let mut new = voters.iter().filter(|node| !rows.needs_replica(**node, *shard)).peekable();
+        new.peek().is_none() || new.chain(input.leaders.get(shard)).all(is_free)
+    })
+}

@@ -1,0 +1,271 @@
+//! Clusters gain and lose nodes, move their replicas and split their shards.
+
+use std::time::Duration;
+
+use everstep_backup::RestoreOptions;
+use everstep_cluster::{has_planned_voters, splits, Recovery};
+use proto::everstep::admin::v1::{
+    ClusterStatusResponse, RemoveNodeRequest, ReplicaStatus, SetReplicasRequest, SplitShardsRequest,
+};
+use statemachine::state::Replicas;
+use statemachine::testing::harness::START;
+use tokio::time::sleep;
+
+use super::failover::{self, CLOCK_ERROR};
+use super::mishaps::{backup_catches_up, episode};
+use crate::faults::{self, DiskFault, Fault, LinkFault};
+use crate::load::Load;
+use crate::operator::{admin, bring_up, eventually, seconds, status, within};
+use crate::site::Site;
+use crate::world::{self, percent, pick, require};
+use crate::{checks, machines};
+
+async fn add_nodes(site: &mut Site, count: u64) {
+    let first = (1..).find(|node| !machines::data_dir(*node).exists()).expect("there is a free id");
+    site.nodes.extend(first..first + count);
+    world::note(format!("the nodes are {:?}", site.nodes));
+    world::count("additions");
+    site.start_all().await;
+}
+
+async fn begin_splits(site: &Site) {
+    let shards = checks::shards(site).await.len() as u32 + pick(&[0, 1, 3]);
+    world::note(format!("the operator wants {shards} shards"));
+    world::count("requests for splits");
+    let ask =
+        async || within(20, admin(pick(&site.nodes)).split_shards(SplitShardsRequest { shards, dry_run: false })).await;
+    eventually(90, "progress", async || ask().await.map_err(|error| error.message().to_owned())).await;
+}
+
+async fn set_replicas(site: &Site, replicas: Replicas) {
+    world::note(format!("the operator wants replicas on {replicas:?}"));
+    let ask = async || {
+        within(20, admin(pick(&site.running())).set_replicas(SetReplicasRequest { replicas: replicas.into() })).await
+    };
+    eventually(60, "progress", async || ask().await.map_err(|error| error.message().to_owned())).await;
+}
+
+/// Waits until no move or split is left, and every node stores exactly the shards that it should.
+async fn come_to_rest(site: &Site) -> ClusterStatusResponse {
+    bring_up(site).await;
+    eventually(180, "progress", async || {
+        checks::no_node_has_exited(site);
+        let status = status(pick(&site.nodes)).await?;
+        splits::progress(&status).map_or(Ok(()), Err)?;
+        for node in status.nodes.iter().map(|node| node.node_id) {
+            let own = status
+                .shards
+                .iter()
+                .filter(|shard| shard.shard == 0 || !status.replicas_on_voters || shard.voters.contains(&node));
+            let stored = everstep_storage::ReplicaDirectory::list(&machines::data_dir(node).join("state"));
+            if !site.nodes.contains(&node) || stored != own.map(|shard| shard.shard).collect() {
+                return Err(format!("n{node} stores {stored:?}"));
+            }
+        }
+        has_planned_voters(&status).then_some(status).ok_or_else(|| "replicas have yet to move".to_owned())
+    })
+    .await
+}
+
+async fn replicas_of(node: u64) -> Vec<ReplicaStatus> {
+    let nodes = status(node).await.unwrap_or_default().nodes;
+    nodes.into_iter().filter(|other| other.node_id == node).flat_map(|own| own.replicas).collect()
+}
+
+/// Each change meets faults that last for one of these numbers of seconds.
+pub async fn under_faults(lengths: &[u64]) {
+    let has_backup = percent(30);
+    let mut site = Site::new(1..=pick(&[3, 3, 4, 5]), has_backup.then_some(20));
+    bring_up(&site).await;
+    let load = Load::start(&site.nodes, 300);
+    for round in 0..pick(&[2, 3]) {
+        load.pause.set(pick(&[100, 500]));
+        seconds(2).await;
+        let change = world::random(|random| random.below(4));
+        if round == 0 || change == 0 {
+            begin_splits(&site).await;
+        }
+        match change {
+            1 => set_replicas(&site, pick(&[Replicas::All, Replicas::Voters])).await,
+            2 if site.nodes.len() > 3 => {
+                let request = RemoveNodeRequest { node_id: pick(&site.nodes), ignore_goal: false };
+                if within(20, admin(site.nodes[0]).remove_node(request)).await.is_ok() {
+                    world::count("removals");
+                    site.nodes.retain(|node| *node != request.node_id);
+                }
+            }
+            2 | 3 if site.nodes.len() < 6 => add_nodes(&mut site, pick(&[1, 2])).await,
+            _ => {}
+        }
+        load.use_nodes(&site.nodes);
+        sleep(world::up_to(300)).await;
+        load.pause.set(1000);
+        episode(&site, &load, pick(lengths)).await;
+        faults::heal();
+        come_to_rest(&site).await;
+    }
+    checks::safety(&site, &load).await;
+    if has_backup {
+        backup_catches_up().await;
+    }
+}
+
+pub async fn restored_within_a_split() {
+    let (site, restored) =
+        (Site::new(1..=pick(&[3, 5]), Some(pick(&[1, 20]))), Site::new(101..=pick(&[101, 104]), None));
+    bring_up(&site).await;
+    backup_catches_up().await;
+    let load = Load::start(&site.nodes, 60);
+    seconds(3).await;
+    begin_splits(&site).await;
+    seconds(1).await;
+    load.pause.set(1000);
+    let split = pick(&come_to_rest(&site).await.splits);
+    load.pause.set(0);
+    seconds(2).await;
+    backup_catches_up().await;
+    faults::inject(site.nodes.iter().map(|&node| Fault::Killed(node))).await;
+    let stored = everstep_backup::select(&failover::storage(), None).await.expect("the bucket works");
+    let moment = split.time + pick(&[-5_000_000, -1, 0, 5_000_000, 300_000_000, 2_000_000_000]);
+    require(stored.gaps().is_empty() && stored.problems().is_empty(), "safety", || {
+        format!("the backup has {:?} {:?}", stored.gaps(), stored.problems())
+    });
+    let keep = Duration::from_nanos((everstep_base::clock::now() - moment).unsigned_abs()) + Duration::from_millis(1);
+    everstep_backup::prune(&failover::storage(), stored, keep, false).await.expect("the bucket works");
+    failover::restore_with(
+        &restored,
+        RestoreOptions { moment: Some(moment), spread: percent(60), ..Default::default() },
+    )
+    .await;
+    load.use_nodes(&restored.nodes);
+    begin_splits(&restored).await;
+    come_to_rest(&restored).await;
+    checks::nothing_is_lost(&restored, &load, Duration::from_nanos((moment - START).unsigned_abs()) - CLOCK_ERROR)
+        .await;
+}
+
+pub async fn with_a_standby() {
+    let (primary, standby) = (Site::new(1..=3, Some(1)).with_lease(false), Site::new(101..=pick(&[101, 105]), None));
+    bring_up(&primary).await;
+    let load = Load::start(&primary.nodes, 500);
+    failover::restore_with(&standby, RestoreOptions { standby: true, spread: percent(50), ..Default::default() }).await;
+    begin_splits(&primary).await;
+    sleep(world::up_to(pick(&[300, 3000, 10_000]))).await;
+    if percent(30) {
+        faults::inject([faults::crash(pick(&standby.nodes))]).await;
+        sleep(world::up_to(10_000)).await;
+        faults::heal();
+        standby.start_all().await;
+    }
+    load.pause.set(2000);
+    let until = match percent(50) {
+        true => failover::planned(&primary, &standby).await,
+        false => failover::after_a_disaster(&primary, &standby).await,
+    };
+    faults::heal();
+    load.use_nodes(&standby.nodes);
+    come_to_rest(&standby).await;
+    checks::workflows_finish(&standby, &load, "progress").await;
+    checks::nothing_is_lost(&standby, &load, until.unwrap_or(Duration::MAX)).await;
+}
+
+pub async fn recovered_from_several_nodes() {
+    let mut site = Site::new(1..=pick(&[5, 6]), None);
+    bring_up(&site).await;
+    let load = Load::start(&site.nodes, 300);
+    begin_splits(&site).await;
+    come_to_rest(&site).await;
+    let until = world::now();
+    seconds(2).await;
+    faults::inject(site.nodes.iter().map(|&node| Fault::Killed(node))).await;
+    faults::heal();
+    let lost = [pick(&site.nodes), pick(&site.nodes)];
+    site.nodes.retain(|node| !lost.contains(node));
+    site.forget_founders();
+    let open = |&node: &u64| {
+        Recovery::open(&machines::data_dir(node), node, &site.config(node).cluster_id).expect("it is stopped")
+    };
+    let surveys = Vec::from_iter(site.nodes.iter().map(|node| open(node).survey().clone()));
+    for recovery in site.nodes.iter().map(open) {
+        let plan = recovery.plan(surveys.clone()).expect("one of three replicas is left");
+        recovery.run(plan).expect("it is written");
+    }
+    load.use_nodes(&site.nodes);
+    come_to_rest(&site).await;
+    checks::nothing_is_lost(&site, &load, until).await;
+}
+
+/// A voter that was away can reach only a former fellow voter, whose replica was dropped and is now empty.
+pub async fn stale_voter_meets_a_new_replica() {
+    let site = Site::new(1..=5, None);
+    bring_up(&site).await;
+    let load = Load::start(&site.nodes, 5000);
+    begin_splits(&site).await;
+    // The log of a child begins with a snapshot, which a node with a full disk refuses.
+    let shard = come_to_rest(&site).await.shards.pop().expect("there are shards");
+    let [emptied, stale] = Vec::from_iter(shard.voters.iter().copied().filter(|node| *node != shard.leader))[..] else {
+        unreachable!("it has three voters")
+    };
+    faults::inject([Fault::Killed(stale)]).await;
+    sleep(site.replace_after() + Duration::from_secs(10)).await;
+    let full = Fault::Disk(emptied, DiskFault::Full { percent_of_reserve: 90 });
+    faults::inject([full]).await;
+    let has_it = async |wanted: bool| {
+        let is_so = replicas_of(emptied).await.iter().any(|replica| replica.shard == shard.shard) == wanted;
+        is_so.then_some(()).ok_or_else(|| format!("it is not {wanted} that n{emptied} has shard {}", shard.shard))
+    };
+    eventually(400, "progress", async || has_it(false).await).await;
+    seconds(3).await;
+    // The disk has room just long enough for the request's check.
+    faults::heal();
+    set_replicas(&site, Replicas::All).await;
+    faults::inject([full]).await;
+    eventually(30, "progress", async || has_it(true).await).await;
+    faults::heal();
+    faults::inject(cut_off(&site, &[emptied, stale])).await;
+    site.start(stale).await;
+    never_leads(stale, |replica| replica.shard == shard.shard).await;
+    faults::heal();
+    set_replicas(&site, Replicas::Voters).await;
+    come_to_rest(&site).await;
+    checks::safety(&site, &load).await;
+}
+
+/// The node from which a cluster has grown starts alone, with its first configuration.
+pub async fn founder_without_its_shards() {
+    let mut site = Site::new(1..=1, None);
+    bring_up(&site).await;
+    let load = Load::start(&site.nodes, 1000);
+    add_nodes(&mut site, 4).await;
+    come_to_rest(&site).await;
+    begin_splits(&site).await;
+    come_to_rest(&site).await;
+    faults::inject([Fault::Killed(1)]).await;
+    faults::heal();
+    faults::inject(cut_off(&site, &[1])).await;
+    site.start(1).await;
+    never_leads(1, |_| true).await;
+    faults::heal();
+    come_to_rest(&site).await;
+    checks::safety(&site, &load).await;
+}
+
+fn cut_off(site: &Site, side: &[u64]) -> Vec<Fault> {
+    let links = site.nodes.iter().flat_map(|&from| site.nodes.iter().map(move |&to| (from, to)));
+    links
+        .filter(|(from, to)| side.contains(from) != side.contains(to))
+        .map(|(from, to)| Fault::Link(from, to, LinkFault::LosesPackets))
+        .collect()
+}
+
+async fn never_leads(node: u64, is_meant: impl Fn(&ReplicaStatus) -> bool) {
+    for _ in 0..15 {
+        seconds(1).await;
+        let led = replicas_of(node)
+            .await
+            .into_iter()
+            .find(|replica| is_meant(replica) && replica.leader == node)
+            .map(|replica| replica.shard);
+        require(led.is_none(), "safety", || format!("n{node} is a second leader of shard {led:?}"));
+    }
+}
