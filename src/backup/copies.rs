@@ -6,7 +6,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::objects::CLUSTER;
 use anyhow::{bail, ensure, Context};
 use bytes::Bytes;
 use everstep_base::rate_limit::Pacer;
@@ -16,7 +15,7 @@ use statemachine::time::{MILLISECOND, SECOND};
 
 use super::checks::FileChecks;
 use super::log_copy::LogCopy;
-use super::objects::{Description, Missing, Progress, ShardObjects, PROGRESS};
+use super::objects::{Description, Missing, Progress, ShardObjects, CLUSTER, PROGRESS};
 use super::source::SourceCluster;
 use super::{Source, Storage, StoredCluster};
 

@@ -3,13 +3,12 @@
 //! A damaged object is deleted from the storage. Commands that only list object names then see the loss too, instead of
 //! counting the object as restorable.
 
-use super::objects::Description;
 use bytes::Bytes;
 
 use super::checks::read_segment;
 use super::copies::Copies;
 use super::log_copy::LogCopy;
-use super::objects::{LogName, CLUSTER};
+use super::objects::{Description, LogName, CLUSTER};
 use super::StoredCluster;
 
 impl Copies {

@@ -5,11 +5,9 @@ use std::collections::BTreeMap;
 use std::future::Future;
 use std::time::Duration;
 
-use super::objects::{Description, FORMAT};
 use anyhow::{anyhow, bail, ensure, Context};
 use everstep_base::tls::{self, Connector};
-use everstep_cluster::failover;
-use everstep_cluster::splits;
+use everstep_cluster::{failover, splits};
 use everstep_raft::Origin;
 use parking_lot::{Mutex, MutexGuard};
 use proto::everstep::admin::v1::admin_client::AdminClient;
@@ -18,6 +16,8 @@ use proto::everstep::backup::v1::source_client::SourceClient;
 use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
+
+use super::objects::{Description, FORMAT};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);

@@ -5,8 +5,7 @@ use std::sync::Arc;
 
 use everstep_base::telemetry::tasks as telemetry;
 use everstep_cluster::tasks::Tasks;
-use everstep_cluster::Progress;
-use everstep_cluster::{Directory, SYSTEM_SHARD};
+use everstep_cluster::{Directory, Progress, SYSTEM_SHARD};
 use everstep_matching::{Matching, Started};
 use everstep_raft::EffectSink;
 use parking_lot::Mutex;

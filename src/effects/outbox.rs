@@ -17,9 +17,9 @@ use std::time::Duration;
 use everstep_cluster::{Router, Target};
 use futures::future::{BoxFuture, FutureExt};
 use futures::stream::{FuturesUnordered, StreamExt};
-use statemachine::op::{answer, deliver::Later, op, AckOutbox, Deliver, Op};
-use statemachine::split;
-use statemachine::{state, tables, Fault, Rule};
+use statemachine::op::deliver::Later;
+use statemachine::op::{answer, op, AckOutbox, Deliver, Op};
+use statemachine::{split, state, tables, Fault, Rule};
 use tokio::sync::Notify;
 use tokio::time::{interval, sleep, Instant, MissedTickBehavior};
 

@@ -255,7 +255,10 @@ fn warn_about_data_shards(config: &Config, router: &Router) {
     let Some(cluster) = router.directory.cluster() else { return };
     let (wanted, kept) = (config.data_shards, cluster.data_shards);
     if wanted != kept && wanted != Config::default().data_shards {
-        tracing::warn!("data_shards = {wanted} is ignored: this cluster was created with {kept} data shards; `everstep cluster shards` splits them");
+        tracing::warn!(
+            "data_shards = {wanted} is ignored: this cluster was created with {kept} data shards; `everstep \
+                 cluster shards` splits them"
+        );
     }
 }
 

@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::removal::is_before_tombstone;
 use bytes::Bytes;
 use everstep_base::boxed;
 use everstep_base::quorum::has_quorum;
@@ -25,6 +24,7 @@ use super::deferred_commit::{DeferredCommit, Forwarding, Reader, Request};
 use super::failed_entry::FailedEntries;
 use super::network::Peers;
 use super::recent_commits::RecentCommits;
+use super::removal::is_before_tombstone;
 use super::shard_time::ShardTime;
 use super::transfer::SlowVoters;
 use super::types::{Command, LeaderId, RaftHandle, RaftVote, TypeConfig, Written};

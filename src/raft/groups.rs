@@ -280,7 +280,7 @@ impl Groups {
     /// Opens the shard's log and state store and makes them agree, before openraft sees them.
     async fn open_stores(&self, shard: u32) -> Result<Stores, OpenError> {
         if self.directory(shard).is_being_dropped() {
-            self.drop_shard(shard).await?;
+            self.drop_shard(shard, crate::storage::FIRST_ENTRY).await?;
         }
         let (log, directory, resources) =
             (self.log.clone(), self.state_dir.join(shard.to_string()), self.resources.clone());

@@ -6,10 +6,9 @@
 //! openraft never accepts such a tail. It accepts a gap, but without a snapshot that covers it, this node could not bring a lagging
 //! follower up to date until its next snapshot.
 
-use crate::storage::Vote;
 use std::sync::Arc;
 
-use crate::storage::{LogId, ShardLog, StateStore, StoreError};
+use crate::storage::{LogId, ShardLog, StateStore, StoreError, Vote};
 
 /// Takes a snapshot that covers the entries missing from the log and restarts the log after it. Must run before openraft opens them.
 pub fn repair(log: &Arc<ShardLog>, store: &StateStore) -> Result<(), StoreError> {

@@ -5,15 +5,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{mpsc, Arc};
 
-use super::types::RaftStoredMembership;
-use crate::storage::{Done, ReplicaDirectory, FIRST_ENTRY};
 use openraft::impls::EmptyNode;
 use openraft::EntryPayload;
 
 use super::log_repair::repair;
-use super::types::{Command, RaftEntry, RaftMembership};
+use super::types::{Command, RaftEntry, RaftMembership, RaftStoredMembership};
 use super::{codec, ReadView};
-use crate::storage::{LogId, LogStore, Resources, ShardLog, StateStore, StorageConfig, StoreError, Vote};
+use crate::storage::{
+    Done, LogId, LogStore, ReplicaDirectory, Resources, ShardLog, StateStore, StorageConfig, StoreError, Vote,
+    FIRST_ENTRY,
+};
 
 /// The stores of a node that is not running. They stay locked, so that the node cannot start meanwhile.
 pub struct StoppedNode {
@@ -61,14 +62,6 @@ impl StoppedNode {
         ReplicaDirectory::list(&self.state_dir)
     }
 
-    /// Deletes a replica that is not open. A later one supports no candidate whose log ends before `tombstone`.
-    pub fn drop_replica(&self, shard: u32, tombstone: LogId) -> Result<(), StoreError> {
-        let directory = self.directory(shard);
-        directory.begin_drop()?;
-        durably(|done| self.log.shard(shard)?.erase(tombstone, done))?;
-        directory.finish_drop()
-    }
-
     /// Opens the node's replica of a shard. `None` if the node has no data of it.
     pub fn replica(&self, shard: u32) -> Result<Option<Replica>, StoreError> {
         if !self.directory(shard).path().exists() {
@@ -106,18 +99,40 @@ impl Replica {
 
     /// Makes this node the only voter and appends `then`, which is applied after the next start. Returns once both are on disk.
     pub fn make_only_voter(&self, then: Option<Command>) -> Result<(), StoreError> {
-        let last = self.log.bounds().1.ok_or_else(|| StoreError::corrupt("log", "no entries"))?;
-        let vote = self.log.vote().map_or(0, |vote| vote.term);
-        let term = vote.max(last.term) + 1;
-        let membership = only_voter(self.node)?;
-        let payloads = std::iter::once(EntryPayload::Membership(membership)).chain(then.map(EntryPayload::Normal));
-        let entries = payloads.zip(last.index + 1..).map(|(payload, index)| {
-            let log_id = codec::log_id_from_store(LogId { term, leader: self.node, index });
-            codec::entry_to_store(RaftEntry { log_id, payload })
-        });
-        self.log.save_vote(Vote { term, node: self.node, committed: true }, Box::new(|| {}))?;
-        durably(|done| self.log.append(entries.collect(), done))
+        let (done, durable) = mpsc::channel();
+        append_only_voter(
+            self.node,
+            &self.log,
+            then,
+            Box::new(move || {
+                done.send(()).ok();
+            }),
+        )?;
+        durable.recv().map_err(|_| StoreError::Stopped)
     }
+}
+
+impl super::Groups {
+    /// Like [`Replica::make_only_voter`], for a shard that has not been started.
+    pub async fn make_only_voter(&self, shard: u32, then: Command) -> Result<(), StoreError> {
+        let (done, durable) = super::log::signal();
+        append_only_voter(self.identity().node, &self.log_store().shard(shard)?, Some(then), done)?;
+        durable.await.map_err(|_| StoreError::Stopped)
+    }
+}
+
+fn append_only_voter(node: u64, log: &Arc<ShardLog>, then: Option<Command>, done: Done) -> Result<(), StoreError> {
+    let last = log.bounds().1.ok_or_else(|| StoreError::corrupt("log", "no entries"))?;
+    let vote = log.vote().map_or(0, |vote| vote.term);
+    let term = vote.max(last.term) + 1;
+    let membership = only_voter(node)?;
+    let payloads = std::iter::once(EntryPayload::Membership(membership)).chain(then.map(EntryPayload::Normal));
+    let entries = payloads.zip(last.index + 1..).map(|(payload, index)| {
+        let log_id = codec::log_id_from_store(LogId { term, leader: node, index });
+        codec::entry_to_store(RaftEntry { log_id, payload })
+    });
+    log.save_vote(Vote { term, node, committed: true }, Box::new(|| {}))?;
+    log.append(entries.collect(), done)
 }
 
 pub(super) fn only_voter(node: u64) -> Result<RaftMembership, StoreError> {
@@ -134,13 +149,4 @@ fn membership(voters: &[u64]) -> Result<RaftMembership, StoreError> {
 pub fn first_membership(voters: &[u64]) -> Result<bytes::Bytes, StoreError> {
     let stored = RaftStoredMembership::new(Some(codec::log_id_from_store(FIRST_ENTRY)), membership(voters)?);
     Ok(codec::stored_membership_to_bytes(&stored))
-}
-
-/// Waits until a write of the log is on disk.
-fn durably(write: impl FnOnce(Done) -> Result<(), StoreError>) -> Result<(), StoreError> {
-    let (done, durable) = mpsc::channel();
-    write(Box::new(move || {
-        done.send(()).ok();
-    }))?;
-    durable.recv().map_err(|_| StoreError::Stopped)
 }

@@ -12,7 +12,7 @@ use everstep_base::simulation::{self, Safeguard};
 use super::groups::run_blocking;
 use super::log::{signal, wait};
 use super::{Groups, OpenError};
-use crate::storage::{LogId, ReplicaDirectory, ShardLog, StoreError, FIRST_ENTRY};
+use crate::storage::{LogId, ReplicaDirectory, ShardLog, StoreError};
 
 /// Returns whether a log that ends at `last` lacks entries that this node had before it dropped its replica.
 pub(super) fn is_before_tombstone(log: &ShardLog, last: Option<LogId>) -> bool {
@@ -61,11 +61,12 @@ impl Groups {
         Ok(self.group(shard).is_none())
     }
 
-    /// Deletes the rows and the log of a closed replica. After a crash, the shard's next start completes that.
-    pub async fn drop_shard(&self, shard: u32) -> Result<(), OpenError> {
+    /// Deletes the rows and the log of a closed replica, and leaves a tombstone of `at_least`.
+    /// After a crash, the shard's next start completes that.
+    pub async fn drop_shard(&self, shard: u32, at_least: LogId) -> Result<(), OpenError> {
         let (first, then, (done, durable)) = (self.directory(shard), self.directory(shard), signal());
         run_blocking(move || first.begin_drop()).await?;
-        self.log_store().shard(shard)?.erase(FIRST_ENTRY, done)?;
+        self.log_store().shard(shard)?.erase(at_least, done)?;
         wait(durable).await.map_err(|_| StoreError::Stopped)?;
         Ok(run_blocking(move || then.finish_drop()).await?)
     }

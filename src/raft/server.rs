@@ -2,7 +2,6 @@
 
 use std::sync::{Arc, Weak};
 
-use super::removal::is_before_tombstone;
 use futures::StreamExt;
 use openraft::raft::{
     AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderError, TransferLeaderRequest,
@@ -15,6 +14,7 @@ use statemachine::tables;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::flow_control::window;
+use super::removal::is_before_tombstone;
 use super::types::TypeConfig;
 use super::{codec, early_election, machine, metric, Group, Groups};
 use crate::storage::{blocking, DiskState, StoreError};

@@ -1,7 +1,8 @@
 //! Restricts the ops that a shard accepts: to its own slots, and to none on users' data while the cluster is sealed or a
 //! standby. The shard's own log decides, so a node with an outdated view of the cluster cannot get around it.
 
-use crate::op::{answer, op::Kind, Answer, AssignSlots, Done, SealShard};
+use crate::op::op::Kind;
+use crate::op::{answer, Answer, AssignSlots, Done, SealShard};
 use crate::reject::{code, Decided};
 use crate::tables::{self, Access};
 use crate::{op_metadata, Context, Effect, Reject, SLOTS};

@@ -6,16 +6,16 @@
 //! [`crate::quarantine`].
 
 use crate::budget::{Budget, Cost};
-use crate::op::{answer, op::Kind, Answer, Proposal, Reservation, ReservationAnswer, StartTask, TickAnswer};
+use crate::op::op::Kind;
+use crate::op::{answer, Answer, Proposal, Reservation, ReservationAnswer, StartTask, TickAnswer};
 use crate::reject::{code, Decided, Stop};
-use crate::split;
 use crate::system::calls::once;
 use crate::workflow::history_limits::within_limits;
-use crate::{access, migration, nexus, quarantine, resync, standby, time_zones, visibility, workflow};
 use crate::{
-    activity, batch, callback, deadline, deployment, namespace, outbox, schedule, standalone, system, tables, update,
+    access, activity, batch, callback, deadline, deployment, migration, namespace, nexus, outbox, quarantine, resync,
+    schedule, split, standalone, standby, system, tables, time_zones, update, visibility, workflow, Context, Effect,
+    Fault, Format, Reject, Rule, Txn,
 };
-use crate::{Context, Effect, Fault, Format, Reject, Rule, Txn};
 
 /// Result of applying one proposal.
 #[derive(Debug, Clone, PartialEq)]

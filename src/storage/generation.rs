@@ -4,16 +4,15 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 
-use super::split::OwnSlots;
 use everstep_base::simulation;
-use parking_lot::Mutex;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use rocksdb::{Options, DB};
 
 use super::database::Database;
 use super::deleted_bytes::DeletedBytes;
 use super::options::{BLOB_FILES_COLLECTED, FLUSHES_PER_COMPACTION};
 use super::queue_heads::QueueHeads;
+use super::split::OwnSlots;
 use super::{DiskState, DiskWaits, OpenDatabases, Resources, StoreError};
 
 /// Percentage of garbage in the blob files above which compactions move live payloads out of old blob files.

@@ -37,8 +37,8 @@ pub enum Note {
     RestoredBy,
     /// When this node and the others have run.
     Uptime,
-    /// What the node knew of its cluster before a recovery, which may delete its replica of the system shard.
-    Survey,
+    /// The surveys of a recovery from several nodes, until this node has done its part. Empty afterwards.
+    Recovery,
 }
 
 impl Note {
@@ -52,7 +52,7 @@ impl Note {
         Self::Called,
         Self::RestoredBy,
         Self::Uptime,
-        Self::Survey,
+        Self::Recovery,
     ];
 
     fn file(self) -> &'static str {
@@ -66,7 +66,7 @@ impl Note {
             Self::Called => "called",
             Self::RestoredBy => "restored-by",
             Self::Uptime => "uptime",
-            Self::Survey => "survey",
+            Self::Recovery => "recovery",
         }
     }
 

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -14,7 +14,6 @@ use std::time::Duration;
 use everstep_base::simulation::{self, Simulator};
 use parking_lot::Mutex;
 use rocksdb::{ColumnFamilyDescriptor, Options, DB};
-use std::sync::atomic::AtomicUsize;
 
 use super::database::Database;
 use super::large_entries::LargeEntries;

@@ -1,7 +1,7 @@
 //! RocksDB options of the log and of the state stores, and the resources that they share.
 
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::Arc;
 
 use rocksdb::{
@@ -9,7 +9,6 @@ use rocksdb::{
     WriteBufferManager,
 };
 use rustix::fs::{Mode, OFlags};
-use std::sync::atomic::AtomicUsize;
 
 use super::{DiskWaits, OpenDatabases, StorageConfig, StoreError};
 

@@ -1,13 +1,12 @@
 //! A consistent view of one shard's rows.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use rocksdb::ReadOptions;
 use sha2::{Digest, Sha256};
 use statemachine::kv::Visit;
-use statemachine::split;
-use statemachine::{Fault, Kv};
-use std::ops::RangeInclusive;
+use statemachine::{split, Fault, Kv};
 
 use super::generation::Generation;
 use super::state_store::{META_APPLIED, META_PREFIX};

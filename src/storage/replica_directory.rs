@@ -30,6 +30,10 @@ impl ReplicaDirectory {
         entries.filter_map(|entry| entry.path().file_stem()?.to_str()?.parse().ok()).collect()
     }
 
+    pub fn create(&self) -> Result<(), StoreError> {
+        super::options::create_dir(&self.0).map_err(failed)
+    }
+
     /// Returns an unused path at which to build the store.
     pub fn staging(&self) -> Result<PathBuf, StoreError> {
         self.remove(NEW).map(|()| self.0.with_extension(NEW))

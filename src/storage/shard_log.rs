@@ -8,12 +8,11 @@
 //! from RocksDB without the lock, so a truncation or purge may overtake a read. The read detects this and starts over,
 //! and thus never mixes entries with those that replaced them.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rocksdb::{IteratorMode, ReadOptions, DB};
-use std::sync::atomic::AtomicUsize;
-use std::sync::atomic::Ordering;
 
 use super::database::Database;
 use super::log_rows::{self, family, Field, Payload, ENTRIES, META};

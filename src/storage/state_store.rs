@@ -10,7 +10,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -18,7 +18,6 @@ use parking_lot::{Mutex, RwLock};
 use proto::everstep::peer::v1 as peer;
 use rocksdb::WriteOptions;
 use statemachine::{tables, Format};
-use std::sync::Weak;
 
 use super::cached_payloads::CachedPayloads;
 use super::checkpoint::{write_manifest, HashCache};

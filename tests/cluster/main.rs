@@ -30,6 +30,7 @@ mod replace;
 mod restarts;
 mod scrub;
 mod slots;
+mod splits;
 mod sweeps;
 mod terminal;
 mod time_zones;

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use everstep::chaos::{verify, Journal, Load, Site, Worker};
-use proto::temporal::api::command::v1::{command::Attributes, *};
+use proto::temporal::api::command::v1::command::Attributes;
+use proto::temporal::api::command::v1::*;
 use proto::temporal::api::common::v1::{WorkflowExecution, WorkflowType};
 use proto::temporal::api::enums::v1::{CommandType, EventType};
 use proto::temporal::api::taskqueue::v1::TaskQueue;

@@ -5,7 +5,8 @@
 
 use proto::everstep::{batch, deployment, key, migration, nexus, schedule, standalone, standby};
 use proto::Message;
-use statemachine::op::{op::Kind, Op};
+use statemachine::op::op::Kind;
+use statemachine::op::Op;
 use statemachine::{Format, Rule};
 
 use crate::steps::StepKind;

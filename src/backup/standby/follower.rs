@@ -3,19 +3,17 @@
 //! Each round reads ahead in every shard, picks the latest moment that all of them have, and replays up to it. So a
 //! storage that fails leaves all shards at one moment. A new leader continues from the shards' rows.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{anyhow, bail, ensure, Context};
 use everstep_base::{boxed, periodic};
-use everstep_cluster::Consistency;
-use everstep_cluster::{FetchError, RouteError};
-use everstep_cluster::{Server, Target, SYSTEM_SHARD};
+use everstep_cluster::{Consistency, FetchError, RouteError, Server, Target, SYSTEM_SHARD};
 use futures::future::{join_all, try_join_all};
 use proto::everstep::admin::v1::FencingStatus;
 use statemachine::op::{answer, op, Op};
 use statemachine::standby::{self, Advance, Kind, Primary, Stage, Standby};
-use std::collections::BTreeMap;
 use tokio::time::{sleep, Instant};
 
 use super::claims::{Claim, Claims};

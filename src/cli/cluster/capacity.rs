@@ -4,7 +4,7 @@ use std::cell::Cell;
 
 use anyhow::ensure;
 use everstep_base::output::Output;
-use everstep_cluster::splits::{describe, progress, shard_count};
+use everstep_cluster::splits::{data_shards, describe, progress, shard_count};
 use proto::everstep::admin::v1::{
     ChangeResponse, ClusterStatusResponse, SetReplicasRequest, ShardStatus, SplitShardsRequest,
 };
@@ -16,9 +16,12 @@ use super::Nodes;
 
 #[derive(clap::Args)]
 pub(super) struct Shards {
-    /// The number of data shards. A multiple of the current number gives shards of equal size. The current number cancels
-    /// the splits that have not begun.
-    count: u32,
+    /// The number of data shards. If the shards are of equal size, a multiple of their number keeps them so.
+    #[arg(required_unless_present = "cancel")]
+    count: Option<u32>,
+    /// Cancel the splits that have not begun.
+    #[arg(long, conflicts_with_all = ["count", "dry_run"])]
+    cancel: bool,
     /// Check whether the shards can be split, and print the splits, without changing anything.
     #[arg(long)]
     dry_run: bool,
@@ -30,7 +33,7 @@ pub(super) struct Shards {
 
 impl Shards {
     pub(super) async fn run(self, output: Output) -> anyhow::Result<()> {
-        let (Self { count, dry_run, nodes, waiting }, mut splits) = (self, Vec::new());
+        let (Self { count, dry_run, nodes, waiting, .. }, mut splits) = (self, Vec::new());
         let answer = nodes.any().await?.split_shards(SplitShardsRequest { shards: count, dry_run }).await;
         report(
             answer.map(|answer| {
@@ -41,22 +44,26 @@ impl Shards {
             }),
             "",
         )?;
-        let result = if dry_run {
-            splits.iter().try_for_each(|split| output.step(&describe(split)))?;
-            format!("the cluster would have {count} data shards; nothing was changed")
-        } else if waiting.no_wait && !splits.is_empty() {
-            format!("the cluster is splitting its shards into {count}")
-        } else {
-            // A node that is behind still shows the earlier number, so another one counts only after this one.
-            let was_set = Cell::new(false);
-            let is_over = |status: &ClusterStatusResponse| {
-                was_set.set(was_set.get() || status.wanted_shards >= count);
-                was_set.get() && progress(status).is_none()
-            };
-            wait(&nodes, waiting.timeout, &is_over, "", output).await?;
-            let reached = shard_count(&nodes.status().await?);
-            ensure!(reached == count, "another number was set meanwhile, and the cluster has {reached} data shards");
-            format!("the cluster has {count} data shards")
+        let result = match count {
+            None => {
+                "the splits that have not begun are canceled; `everstep cluster status` shows whether one has".into()
+            }
+            Some(count) if dry_run => {
+                splits.iter().try_for_each(|split| output.step(&describe(split)))?;
+                format!("the cluster would have {}; nothing was changed", data_shards(count))
+            }
+            Some(count) if waiting.no_wait && !splits.is_empty() => {
+                format!("the cluster is splitting its shards into {count}")
+            }
+            Some(count) => {
+                if !splits.is_empty() {
+                    output.step(
+                        "the splits go on if you end this command; `everstep cluster shards --cancel` stops them",
+                    )?;
+                }
+                wait_for_splits(&nodes, count, &waiting, output).await?;
+                format!("the cluster has {}", data_shards(count))
+            }
         };
         let child = |child: &state::SlotRange| json!({ "id": child.shard, "first_slot": child.first_slot, "last_slot": child.last_slot });
         let splits = splits.iter().map(
@@ -67,6 +74,19 @@ impl Shards {
             &json!({ "result": result, "dry_run": dry_run, "splits": Vec::from_iter(splits) }),
         )
     }
+}
+
+async fn wait_for_splits(nodes: &Nodes, count: u32, waiting: &Waiting, output: Output) -> anyhow::Result<()> {
+    // A node that is behind still shows the earlier number, so another one counts only after this one.
+    let was_set = Cell::new(false);
+    let is_over = |status: &ClusterStatusResponse| {
+        was_set.set(was_set.get() || status.wanted_shards >= count);
+        was_set.get() && progress(status).is_none()
+    };
+    wait(nodes, waiting.timeout, &is_over, "", output).await?;
+    let reached = shard_count(&nodes.status().await?);
+    ensure!(reached == count, "another command intervened, and the cluster has {}", data_shards(reached));
+    Ok(())
 }
 
 #[derive(clap::Args)]

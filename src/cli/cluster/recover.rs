@@ -1,15 +1,13 @@
 //! `everstep cluster recover`: makes a cluster of the nodes that have survived the loss of a quorum.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{bail, ensure, Context};
 use everstep_backup::{self as backup, Succeeded};
 use everstep_base::config::Config;
-use everstep_cluster::Recovery;
-use everstep_cluster::RecoveryPlan;
+use everstep_cluster::{Recovery, RecoveryPlan};
 use prost::Message;
 use proto::everstep::admin::v1::Survey;
-use std::path::Path;
 
 use crate::confirm::Confirm;
 
@@ -39,7 +37,10 @@ impl Recover {
             .with_context(|| format!("cannot recover node {node}"))?;
         if let Some(path) = &self.survey {
             fs_err::write(path, encode(recovery.survey()))?;
-            return Ok(format!("wrote the survey of node {node}: keep the node stopped, and give all surveys to `recover --with` on every surviving node"));
+            return Ok(format!(
+                "wrote the survey of node {node}: keep the node stopped, and give all surveys to `recover \
+                 --with` on every surviving node"
+            ));
         }
         let surveys = self
             .with
@@ -62,7 +63,7 @@ impl Recover {
                 Err(error) if error.is::<Succeeded>() => return Err(error),
                 Err(error) if recovery.has_standby()? && !self.ignore_storage => bail!(
                     "cannot check whether the standby was promoted: {error:#}. Try again, or stop the standby and add --ignore-storage"),
-Err(error) => {
+                Err(error) => {
                     eprintln!("warning: cannot check for a standby in the backup storage: {error:#}");
                     self.confirm.ask("If a standby was or will be promoted, both clusters will accept writes.\n")?;
                 }
@@ -72,7 +73,8 @@ Err(error) => {
         let (uuid, survivors) = (plan.uuid.clone(), list(&plan.survivors));
         recovery.run(plan)?;
         if !is_alone {
-            return Ok(format!("node {node} belongs to the recovered cluster {uuid}. Once each of the nodes {survivors} has printed this UUID, replace their `peers` by `join` with each other's addresses, and start them"));
+            return Ok(format!("node {node} has the plan {uuid}. Once each of the nodes {survivors} has printed this UUID, replace their `peers` by \
+                 `join` with each other's addresses, and start them. They change nothing until all run with the same plan"));
         }
         Ok(format!(
             "node {node} is now a cluster of its own: remove the other nodes from its `peers`, start it, and add new nodes with `join`"
@@ -94,7 +96,12 @@ fn warning(node: u64, lost: &[u64], ends: &[u64]) -> String {
 }
 
 fn warning_for_several(plan: &RecoveryPlan) -> String {
-    let mut text = format!("The nodes {} will continue without the nodes {}, which can never return with their data.\nEach shard keeps its newest replica, and the others are deleted. Later changes are lost.\n", list(&plan.survivors), list(&plan.lost));
+    let mut text = format!(
+        "The nodes {} will continue without the nodes {}, which can never return with their data.\nEach \
+                 shard keeps its newest replica, and the others are deleted. Later changes are lost.\n",
+        list(&plan.survivors),
+        list(&plan.lost)
+    );
     for (shard, kept) in &plan.kept {
         text += &format!(
             "  shard {shard}: node {}, up to entry {} ({} or later)\n",

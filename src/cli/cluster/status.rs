@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use everstep_backup::format_time;
 use everstep_base::version;
-use everstep_cluster::splits;
-use everstep_cluster::{failover, now, problems, survival, NodeState};
+use everstep_cluster::{failover, now, problems, splits, survival, NodeState};
 use proto::everstep::admin::v1::{BackupStatus, ClusterStatusResponse, NodeStatus, ShardStatus};
 use serde_json::{json, Value};
 use statemachine::time::SECOND;

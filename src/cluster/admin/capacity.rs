@@ -32,17 +32,18 @@ impl AdminService {
         request: admin::SplitShardsRequest,
     ) -> Result<admin::SplitShardsResponse, Status> {
         let admin::SplitShardsRequest { shards, dry_run } = request;
-        if !(1..=SHARDS_MAX).contains(&shards) {
+        if let Some(shards) = shards.filter(|shards| !(1..=SHARDS_MAX).contains(shards)) {
             return Err(Status::invalid_argument(format!("a cluster has 1 to {SHARDS_MAX} data shards, not {shards}")));
         }
         self.require("splits", Rule::Splits).await?;
         let check = |_: &Rows, status: &admin::ClusterStatusResponse| {
-            let least = splits::shard_count(status)
-                + status.planned_split.as_ref().map_or(0, |split| split.children.len() as u32 - 1);
+            let least = splits::planned_count(status);
+            let shards = shards.unwrap_or(least);
             if shards < least {
                 let planned = if status.planned_split.is_some() { " after its planned split" } else { "" };
+                let hint = if status.wanted_shards > least { "; `--cancel` stops further splits" } else { "" };
                 return Err(Objection::Always(format!(
-                    "the cluster has {least} data shards{planned}, and shards cannot be merged"
+                    "the cluster has {least} data shards{planned}, and shards cannot be merged{hint}"
                 )));
             }
             let splits = Vec::from_iter(splits::to_come(status, shards));
@@ -53,7 +54,7 @@ impl AdminService {
         };
         let splits = self.checked(check).await?;
         if !dry_run {
-            self.commit(splits::op(Step::Want(shards))).await?;
+            self.commit(splits::op(Step::Want(shards.unwrap_or_default()))).await?;
         }
         Ok(admin::SplitShardsResponse { splits })
     }

@@ -4,7 +4,6 @@
 use std::path::Path;
 use std::time::Duration;
 
-use crate::{Consistency, FetchError, Target};
 use everstep_base::boxed;
 use everstep_storage::identity::Note;
 use everstep_storage::StoreError;
@@ -21,7 +20,7 @@ use statemachine::{Fault, Kv};
 use tokio::time::Instant;
 use tonic::Status;
 
-use crate::{Server, SYSTEM_SHARD};
+use crate::{Consistency, FetchError, Server, Target, SYSTEM_SHARD};
 
 /// How long a standby may take to apply what the storage has, before that is an error.
 const CATCH_UP_MAX: Duration = Duration::from_secs(15);

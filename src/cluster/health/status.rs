@@ -263,10 +263,10 @@ fn shards(nodes: &[admin::NodeStatus], slots: &BTreeMap<u32, (u32, u32)>, rows: 
         views = known.map(|shard| (shard, views.get(&shard).cloned().unwrap_or_default())).collect();
     }
     let statuses = views.into_iter().map(|(shard, replicas)| shard_status(shard, &replicas, nodes, slots));
-    statuses.map(|shard| with_place(shard, rows)).collect()
+    statuses.map(|shard| with_place(shard, nodes, rows)).collect()
 }
 
-fn with_place(mut shard: admin::ShardStatus, rows: &Rows) -> admin::ShardStatus {
+fn with_place(mut shard: admin::ShardStatus, nodes: &[admin::NodeStatus], rows: &Rows) -> admin::ShardStatus {
     match rows.placements.get(&shard.shard) {
         Some(place) => {
             shard.settled = place.settled == place.version;
@@ -274,8 +274,12 @@ fn with_place(mut shard: admin::ShardStatus, rows: &Rows) -> admin::ShardStatus 
             shard.from_backup = place.from_backup;
             if shard.voters.is_empty() {
                 shard.voters.clone_from(&place.voters);
-                shard.replicas =
-                    place.voters.iter().map(|&node_id| admin::ShardReplica { node_id, ..Default::default() }).collect();
+                let is_up = |id| nodes.iter().any(|node| node.node_id == id && node.up);
+                shard.replicas = place
+                    .voters
+                    .iter()
+                    .map(|&node_id| admin::ShardReplica { node_id, up: is_up(node_id), ..Default::default() })
+                    .collect();
             }
             shard.preferred_leader = place.preferred_leader;
         }

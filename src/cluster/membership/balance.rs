@@ -9,11 +9,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::Rows;
 use everstep_base::{boxed, periodic};
 use everstep_raft::Leadership;
 use tokio::time::{sleep_until, Instant};
 
+use super::Rows;
 use crate::health::liveness::votes_in_time;
 use crate::routing::callers::MainCaller;
 use crate::Server;

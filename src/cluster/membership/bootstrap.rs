@@ -14,7 +14,6 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::replicas;
 use bytes::Bytes;
 use everstep_base::boxed;
 use everstep_base::simulation::{self, Safeguard};
@@ -28,7 +27,7 @@ use statemachine::split::layout;
 use statemachine::{op, state, tables, Format, Rule};
 use tokio::time::{sleep, timeout, Instant};
 
-use super::{founding, origin, Admission};
+use super::{founding, origin, replicas, Admission};
 use crate::admin::{access, time_zones};
 use crate::{health, RouteError, Server, Target, SYSTEM_SHARD};
 
@@ -79,6 +78,7 @@ pub enum BootstrapError {
 /// Returns when this node has its replicas, every shard has a leader, and the first namespaces exist.
 #[boxed]
 pub async fn bootstrap(server: &Arc<Server>, plan: &Bootstrap) -> Result<(), BootstrapError> {
+    super::recover::finish(server, &other_addresses(server, plan)).await?;
     let earlier = origin::load(server, plan).await?;
     // These tasks call other nodes, which refuse a call without the origin. They cannot wait for the end of bootstrap,
     // because a joining node may lead a shard before it serves.

@@ -1,11 +1,11 @@
 //! Tells from a cluster's status whether its voters are where the survival goal wants them.
 
-use super::pacing::Disks;
-use super::Rows;
 use proto::everstep::admin::v1::ClusterStatusResponse;
 use statemachine::state::MemberState;
 
+use super::pacing::Disks;
 use super::plan::{plan, PlanInput};
+use super::Rows;
 use crate::health::liveness::up;
 use crate::member_state;
 

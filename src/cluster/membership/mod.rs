@@ -35,7 +35,7 @@ mod request_checks;
 mod rows;
 pub mod splits;
 mod superseded;
-mod survey;
+pub(crate) mod survey;
 
 use std::sync::Arc;
 

@@ -2,8 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proto::everstep::admin::v1::ClusterStatusResponse;
-use proto::everstep::admin::v1::{BackupStatus, NodeStatus};
+use proto::everstep::admin::v1::{BackupStatus, ClusterStatusResponse, NodeStatus};
 use statemachine::split::layout;
 use statemachine::state::MemberState;
 

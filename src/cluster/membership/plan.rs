@@ -3,9 +3,9 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::pacing::Disks;
 use statemachine::state::{Loss, Survival};
 
+use super::pacing::Disks;
 use crate::health::survival::Locations;
 use crate::SYSTEM_SHARD;
 

@@ -6,8 +6,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::rows::{voters_of, Rows};
-use super::{pacing, splits};
 use everstep_base::periodic;
 use statemachine::op::op::Kind;
 use statemachine::op::{answer, FinishNode, Op, PlaceShard};
@@ -15,6 +13,8 @@ use statemachine::state::{Member, MemberState};
 use tokio::time::{sleep, timeout_at, Instant};
 
 use super::plan::{plan, PlanInput};
+use super::rows::{voters_of, Rows};
+use super::{pacing, splits};
 use crate::{Server, Target, SYSTEM_SHARD};
 
 /// Interval at which the planner checks whether this node has become the leader. Row changes also wake the planner.

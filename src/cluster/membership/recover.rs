@@ -1,26 +1,32 @@
-//! Recovers a cluster from its surviving nodes, by changing their data while they are stopped.
+//! Recovers a cluster from its surviving nodes. A single survivor changes its data while it is stopped. Several only store
+//! the plan, and carry it out at their start, once they have found that all have the same one.
 //!
 //! The node with a shard's newest replica becomes its only voter, and a new system shard entry removes the lost nodes from
 //! the cluster's rows. Each data shard may have lost its last entries, so it gets a `Resync` entry, which makes its
 //! workflows request again what they are waiting for (`statemachine::resync`). The cluster gets a new UUID, so that
 //! lost nodes that come back cannot talk to it.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use super::survey::{self, Kept};
 use bytes::Bytes;
+use everstep_base::blocking;
 use everstep_raft::{Command, Origin, Replica, StoppedNode};
-use everstep_storage::LogId;
-use everstep_storage::{identity, record_cluster, StorageConfig};
+use everstep_storage::{identity, record_cluster, LogId, StorageConfig};
+use futures::future::join_all;
 use proto::everstep::admin::v1::{AppliedHash, Survey, SurveyedReplica};
 use proto::Message;
-use sha2::{Digest, Sha256};
 use statemachine::{op, tables, Format};
-use std::collections::BTreeMap;
+use tokio::time::sleep;
 
 use super::bootstrap::BootstrapError;
-use crate::SYSTEM_SHARD;
+use super::handshake;
+use super::survey::RecoveryPlan;
+use crate::{Server, SYSTEM_SHARD};
 
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+const ROUNDS_PER_WARNING: u64 = 20;
 const NO_CLUSTER: &str = "the node's data does not contain the cluster: it had not finished joining";
 
 /// A stopped node whose cluster can be recovered.
@@ -30,17 +36,6 @@ pub struct Recovery {
     replicas: BTreeMap<u32, Replica>,
     // Declared last so that it is dropped after the replicas, which use it.
     stopped: StoppedNode,
-}
-
-/// What a recovery keeps, and what it gives up.
-pub struct RecoveryPlan {
-    pub kept: BTreeMap<u32, Kept>,
-    pub survivors: Vec<u64>,
-    pub lost: Vec<u64>,
-    pub seal_number: u32,
-    /// The recovered cluster's UUID. Nodes that were given different surveys get different ones, and so stay apart.
-    pub uuid: String,
-    splits: Vec<statemachine::state::Split>,
 }
 
 impl Recovery {
@@ -55,23 +50,15 @@ impl Recovery {
         }
         let stopped = StoppedNode::open(data_dir, node_id, StorageConfig::default())?;
         // After a crash, the latest rows exist only in the log.
-        if data_dir.join("state").join(SYSTEM_SHARD.to_string()).is_dir() {
-            if let Err(error) = stopped.rebuild(SYSTEM_SHARD)?.replay_own_log() {
-                tracing::warn!(%error, "cannot apply the end of the system shard's log");
+        for shard in stopped.shards().into_iter().filter(|shard| stopped.directory(*shard).path().exists()) {
+            if let Err(error) = stopped.rebuild(shard)?.replay_own_log() {
+                tracing::warn!(shard, %error, "cannot apply the end of the shard's log");
             }
         }
-        let system = stopped.replica(SYSTEM_SHARD)?;
-        let mut survey =
-            match system.as_ref().map(|system| describe(&stopped, system, cluster_id)).transpose()?.flatten() {
-                Some(survey) => Survey { node_id, ..survey },
-                None => {
-                    let noted = identity::Note::Survey.read(data_dir)?.and_then(|text| hex::decode(text).ok());
-                    noted
-                        .and_then(|bytes| Survey::decode(bytes.as_slice()).ok())
-                        .ok_or_else(|| refused(NO_CLUSTER.into()))?
-                }
-            };
-        let mut replicas = BTreeMap::from_iter(system.map(|system| (SYSTEM_SHARD, system)));
+        let no_cluster = || refused(NO_CLUSTER.into());
+        let system = stopped.replica(SYSTEM_SHARD)?.ok_or_else(no_cluster)?;
+        let mut survey = Survey { node_id, ..describe(&stopped, &system, cluster_id)?.ok_or_else(no_cluster)? };
+        let mut replicas = BTreeMap::from([(SYSTEM_SHARD, system)]);
         for shard in stopped.shards().into_iter().filter(|shard| *shard != SYSTEM_SHARD) {
             replicas.extend(stopped.replica(shard)?.map(|replica| (shard, replica)));
         }
@@ -96,74 +83,109 @@ impl Recovery {
 
     /// Plans the recovery from the surveys of all surviving nodes, or from this node alone if there are none.
     pub fn plan(&self, mut surveys: Vec<Survey>) -> Result<RecoveryPlan, BootstrapError> {
-        let (refuse, own) = (|why: String| Err(BootstrapError::Refused(why)), &self.survey);
+        let (refuse, node) = (|why: String| Err(BootstrapError::Refused(why)), self.survey.node_id);
+        let recorded = identity::recorded_cluster(&self.data_dir)?.and_then(|text| Origin::parse(&text).uuid);
         if surveys.is_empty() {
-            surveys.push(own.clone());
-        }
-        surveys.sort_by_key(|survey| survey.node_id);
-        surveys.dedup();
-        let survivors = Vec::from_iter(surveys.iter().map(|survey| survey.node_id));
-        if let Some(other) = surveys.iter().find(|survey| survey.uuid != own.uuid) {
-            return refuse(format!("the survey of node {} is of another cluster", other.node_id));
-        }
-        if let Some(pair) = survivors.windows(2).find(|pair| pair[0] == pair[1]) {
-            return refuse(format!("there are two different surveys of node {}", pair[0]));
-        }
-        let digest =
-            surveys.iter().fold(Sha256::new(), |hash, survey| hash.chain_update(survey.encode_to_vec())).finalize();
-        let bytes = digest.first_chunk().copied().filter(|_| surveys.len() > 1).unwrap_or_else(rand::random);
-        let uuid = uuid::Builder::from_random_bytes(bytes).into_uuid().to_string();
-        let is_repeated = identity::recorded_cluster(&self.data_dir)?
-            .is_some_and(|text| Origin::parse(&text).uuid.as_ref() == Some(&uuid));
-        if !surveys.contains(own) && !is_repeated {
+            surveys.push(self.survey.clone());
+        } else if recorded.is_some_and(|uuid| uuid != self.survey.uuid) {
             return refuse(format!(
-                "the survey of node {} is missing, or the node has run since: make all surveys again, and repeat the recovery on every node",
-                own.node_id
+                "node {node} was recovered already: start it, or put back the copy of its data directory, and \
+                 make all surveys again"
             ));
+        } else if !surveys.contains(&self.survey) {
+            return refuse(format!(
+                "the survey of node {node} is missing, or the node has run since: make it again, and repeat this \
+                 command on every node"
+            ));
+        } else if surveys.iter().all(|survey| survey.node_id == node) {
+            return refuse(format!("there is only the survey of node {node}: add the others, or leave out --with to recover this node alone"));
         }
-        let (splits, kept) = survey::choose(&surveys).map_err(BootstrapError::Refused)?;
-        let newest = surveys.iter().find(|survey| survey.node_id == kept[&SYSTEM_SHARD].node).unwrap_or(own);
-        if let Some(removed) = survivors.iter().find(|node| surveys.len() > 1 && !newest.members.contains(node)) {
-            return refuse(format!("node {removed} is no member: leave its survey out"));
-        }
-        let lost = newest.members.iter().copied().filter(|node| !survivors.contains(node)).collect();
-        Ok(RecoveryPlan { kept, survivors, lost, seal_number: newest.seal_number, uuid, splits })
+        RecoveryPlan::new(surveys).map_err(BootstrapError::Refused)
     }
 
     pub fn has_standby(&self) -> Result<bool, BootstrapError> {
         Ok(crate::failover::remembers_standby(&self.data_dir)?)
     }
 
-    /// Does this node's part of the plan. Can be repeated after a crash.
-    pub fn run(mut self, plan: RecoveryPlan) -> Result<(), BootstrapError> {
-        let origin = Origin { uuid: Some(plan.uuid.clone()), ..Origin::default() };
-        let before = Survey { replicas: Vec::new(), ..self.survey.clone() };
-        identity::Note::Survey.write(&self.data_dir, &hex::encode(before.encode_to_vec()))?;
-        // Store the new UUID first, so that the lost nodes are ignored even if a later step crashes.
-        record_cluster(&self.data_dir, &origin.to_string())?;
+    /// Recovers a single survivor, or stores the plan for the next start. Can be repeated after a crash.
+    pub fn run(self, plan: RecoveryPlan) -> Result<(), BootstrapError> {
         identity::Note::Standby.write(&self.data_dir, "false")?;
-        let holders = plan.kept.iter().map(|(shard, kept)| (*shard, kept.node)).collect();
-        let layout = Some(op::Layout { splits: plan.splits, holders, survivors: plan.survivors, backup: None });
-        let recover = command(op::op::Kind::RecoverCluster(op::RecoverCluster {
-            node_id: self.survey.node_id,
-            uuid: plan.uuid,
-            layout,
-        }));
-
-        for (&shard, kept) in &plan.kept {
-            let then =
-                if shard == SYSTEM_SHARD { recover.clone() } else { command(op::op::Kind::Resync(op::Resync {})) };
-            if let Some(replica) = self.replicas.remove(&shard).filter(|_| kept.node == self.survey.node_id) {
-                replica.make_only_voter(Some(then))?;
-                continue;
+        if plan.survivors.len() > 1 {
+            identity::Note::Recovery.write(&self.data_dir, &plan.encode())?;
+        } else {
+            identity::Note::Recovery.write(&self.data_dir, "")?;
+            // Store the new UUID first, so that the lost nodes are ignored even if a later step crashes.
+            record_cluster(&self.data_dir, &origin_of(&plan).to_string())?;
+            for &shard in plan.kept.keys() {
+                self.replicas[&shard].make_only_voter(Some(first_command(&plan, shard)))?;
             }
-            // The other replicas could still form a majority of the old voters, until they have the entry that replaces those.
-            self.stopped.drop_replica(shard, LogId { index: kept.last.index + 1, ..kept.last })?;
         }
-        // With a store of the system shard, even an empty one, the node knows that it is a member.
-        self.stopped.rebuild(SYSTEM_SHARD)?;
         Ok(self.stopped.forget_divergence()?)
     }
+}
+
+/// Carries out a stored plan, if there is one. Until all survivors at `addresses` have the same plan, it changes nothing,
+/// because nodes with different plans could delete all replicas of a shard between them.
+pub(super) async fn finish(server: &Server, addresses: &[String]) -> Result<(), BootstrapError> {
+    let Some(text) = identity::Note::Recovery.read(server.data_dir())?.filter(|text| !text.is_empty()) else {
+        return Ok(());
+    };
+    let (plan, this_node) =
+        (RecoveryPlan::decode(&text).map_err(BootstrapError::Refused)?, server.directory.this_node());
+    server.directory.peers.identity().set_origin(origin_of(&plan));
+    for round in 0_u64.. {
+        let answers = join_all(addresses.iter().map(|address| handshake::ask(address, server))).await;
+        let agrees = |node: &u64| {
+            answers
+                .iter()
+                .flatten()
+                .any(|its| its.node_id == *node && Origin::parse(&its.origin).uuid.as_ref() == Some(&plan.uuid))
+        };
+        let missing = Vec::from_iter(plan.survivors.iter().filter(|node| **node != this_node && !agrees(node)));
+        if missing.is_empty() {
+            break;
+        }
+        if round.is_multiple_of(ROUNDS_PER_WARNING) {
+            tracing::warn!(
+                ?missing,
+                uuid = plan.uuid,
+                "the recovery waits for other survivors; each must run, be named in `join`, and have been given \
+                 the same surveys"
+            );
+        }
+        sleep(RETRY_DELAY).await;
+    }
+    blocking::in_place(|| record_cluster(server.data_dir(), &origin_of(&plan).to_string()))?;
+    for (&shard, kept) in &plan.kept {
+        if kept.node == this_node {
+            server.groups.make_only_voter(shard, first_command(&plan, shard)).await?;
+        } else {
+            // The other replicas could form a majority of the old voters, until they have the entry that replaces those.
+            server.groups.drop_shard(shard, LogId { index: kept.last.index + 1, ..kept.last }).await?;
+        }
+    }
+    // With a store of the system shard, even an empty one, the node knows that it is a member.
+    blocking::in_place(|| server.groups.directory(SYSTEM_SHARD).create())?;
+    Ok(server.write_note(identity::Note::Recovery, String::new()).await?)
+}
+
+fn origin_of(plan: &RecoveryPlan) -> Origin {
+    Origin { uuid: Some(plan.uuid.clone()), ..Origin::default() }
+}
+
+/// Returns the entry with which a recovered shard goes on.
+fn first_command(plan: &RecoveryPlan, shard: u32) -> Command {
+    if shard != SYSTEM_SHARD {
+        return command(op::op::Kind::Resync(op::Resync {}));
+    }
+    let holders = plan.kept.iter().map(|(shard, kept)| (*shard, kept.node)).collect();
+    let layout =
+        Some(op::Layout { splits: plan.splits.clone(), holders, survivors: plan.survivors.clone(), backup: None });
+    command(op::op::Kind::RecoverCluster(op::RecoverCluster {
+        node_id: plan.kept[&shard].node,
+        uuid: plan.uuid.clone(),
+        layout,
+    }))
 }
 
 /// Returns what the system shard says of the cluster, if it has one. Also clones the children of an interrupted split.

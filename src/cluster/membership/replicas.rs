@@ -11,7 +11,7 @@ use anyhow::{ensure, Context};
 use everstep_base::{blocking, periodic};
 use everstep_raft::applied_hash::{exclude_each_other, id};
 use everstep_raft::{first_membership, Group, OpenError};
-use everstep_storage::StoreError;
+use everstep_storage::{StoreError, FIRST_ENTRY};
 use futures::future::try_join_all;
 use parking_lot::Mutex;
 use proto::everstep::admin::v1::admin_client::AdminClient;
@@ -167,7 +167,7 @@ async fn drop_replica(server: &Arc<Server>, shard: u32) -> anyhow::Result<()> {
     }
     ensure!(groups.close_shard(shard).await?, "it is still being read");
     confirm_drop(server, shard).await?;
-    if let Err(error) = groups.drop_shard(shard).await {
+    if let Err(error) = groups.drop_shard(shard, FIRST_ENTRY).await {
         server.tasks.fail(format!("cannot drop the replica of shard {shard}: {:#}", anyhow::Error::from(error)));
     }
     Ok(())

@@ -3,13 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::pacing::Disks;
-use super::plan::PlanInput;
 use everstep_base::quorum::has_quorum;
 use proto::everstep::admin::v1::{ClusterStatusResponse, NodeStatus};
 use statemachine::state::{MemberState, Survival};
 
-use super::plan::plan;
+use super::pacing::Disks;
+use super::plan::{plan, PlanInput};
 use super::Rows;
 use crate::health::liveness::{connected, reaches, takes_entries, up};
 use crate::health::problems::shard_name as name;

@@ -36,6 +36,15 @@ pub fn shard_count(status: &ClusterStatusResponse) -> u32 {
     status.shards.iter().filter(|shard| shard.shard != SYSTEM_SHARD).count() as u32
 }
 
+/// Returns the number of data shards once the planned split, which cannot be canceled, is done.
+pub(crate) fn planned_count(status: &ClusterStatusResponse) -> u32 {
+    shard_count(status) + status.planned_split.as_ref().map_or(0, |split| split.children.len() as u32 - 1)
+}
+
+pub fn data_shards(count: u32) -> String {
+    format!("{count} data shard{}", if count == 1 { "" } else { "s" })
+}
+
 /// Returns the number of data shards before any split.
 pub fn first_shards(status: &ClusterStatusResponse) -> u32 {
     status
@@ -103,7 +112,9 @@ pub fn progress(status: &ClusterStatusResponse) -> Option<String> {
             .next()
             .map(|split| (describe(&split), obstacle(status, split.parent)))?,
     };
-    Some(why.map_or(what.clone(), |why| format!("{what}; this waits, because {why}")))
+    let (now, why) = (shard_count(status), why.map(|why| format!("; this waits, because {why}")).unwrap_or_default());
+    let goal = status.wanted_shards.max(planned_count(status));
+    Some(format!("{now} of {goal} shards; {what}{why}"))
 }
 
 /// Returns what an operator should do so that all nodes add capacity, one sentence each.
@@ -122,7 +133,7 @@ pub fn advice(status: &ClusterStatusResponse) -> Vec<String> {
         };
         if has_spares && (shards as usize) < nodes {
             advice.push(split(
-                format!("{nodes} nodes share only {shards} data shards"),
+                format!("{nodes} nodes share only {}", data_shards(shards)),
                 (2 * nodes as u32).div_ceil(shards),
             ));
         } else if let Some(large) = data().find(|shard| shard.bytes > SHARD_BYTES_ADVISED && !is_under_way(status)) {

@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use everstep_raft::applied_hash;
 use everstep_storage::LogId;
 use proto::everstep::admin::v1::{Survey, SurveyedReplica};
+use proto::Message;
+use sha2::{Digest, Sha256};
 use statemachine::split::layout;
 use statemachine::state::Split;
 
@@ -20,8 +22,64 @@ pub struct Kept {
     pub time: i64,
 }
 
+/// What a recovery keeps, and what it gives up.
+pub struct RecoveryPlan {
+    pub kept: BTreeMap<u32, Kept>,
+    pub survivors: Vec<u64>,
+    pub lost: Vec<u64>,
+    pub seal_number: u32,
+    /// The recovered cluster's UUID. Nodes that were given different surveys get different ones.
+    pub uuid: String,
+    pub(super) splits: Vec<Split>,
+    surveys: Vec<Survey>,
+}
+
+impl RecoveryPlan {
+    pub(super) fn new(mut surveys: Vec<Survey>) -> Result<Self, String> {
+        surveys.sort_by_key(|survey| survey.node_id);
+        surveys.dedup();
+        for (one, next) in surveys.iter().zip(surveys.iter().skip(1)) {
+            if one.uuid != next.uuid {
+                return Err(format!(
+                    "the surveys of the nodes {} and {} are of different clusters",
+                    one.node_id, next.node_id
+                ));
+            }
+            if one.node_id == next.node_id {
+                return Err(format!("there are two different surveys of node {}", one.node_id));
+            }
+        }
+        let ((splits, kept), survivors) =
+            (choose(&surveys)?, Vec::from_iter(surveys.iter().map(|survey| survey.node_id)));
+        let newest =
+            surveys.iter().find(|survey| survey.node_id == kept[&SYSTEM_SHARD].node).expect("it was chosen from them");
+        if let Some(removed) = survivors.iter().find(|node| surveys.len() > 1 && !newest.members.contains(node)) {
+            return Err(format!("node {removed} is no member: leave its survey out"));
+        }
+        let lost = newest.members.iter().copied().filter(|node| !survivors.contains(node)).collect();
+        let digest =
+            surveys.iter().fold(Sha256::new(), |hash, survey| hash.chain_update(survey.encode_to_vec())).finalize();
+        let bytes = digest.first_chunk().copied().filter(|_| surveys.len() > 1).unwrap_or_else(rand::random);
+        let uuid = uuid::Builder::from_random_bytes(bytes).into_uuid().to_string();
+        Ok(Self { kept, survivors, lost, seal_number: newest.seal_number, uuid, splits, surveys })
+    }
+
+    pub(super) fn encode(&self) -> String {
+        Vec::from_iter(self.surveys.iter().map(|survey| hex::encode(survey.encode_to_vec()))).join(" ")
+    }
+
+    pub(super) fn decode(text: &str) -> Result<Self, String> {
+        let surveys = text.split(' ').map(|digits| Survey::decode(hex::decode(digits).ok()?.as_slice()).ok());
+        Self::new(
+            surveys
+                .collect::<Option<_>>()
+                .ok_or("the stored plan of the recovery is damaged: run `cluster recover` again")?,
+        )
+    }
+}
+
 /// Returns the splits that any surviving replica has come from, and the newest replica of each resulting shard.
-pub(super) fn choose(surveys: &[Survey]) -> Result<(Vec<Split>, BTreeMap<u32, Kept>), String> {
+fn choose(surveys: &[Survey]) -> Result<(Vec<Split>, BTreeMap<u32, Kept>), String> {
     let replicas = || surveys.iter().flat_map(|survey| survey.replicas.iter().map(|replica| (survey.node_id, replica)));
     // Children have higher numbers than their parents, so this order has every split after the one that made its parent.
     let splits = BTreeMap::from_iter(
@@ -45,7 +103,8 @@ pub(super) fn choose(surveys: &[Survey]) -> Result<(Vec<Split>, BTreeMap<u32, Ke
     }
     if !missing.is_empty() {
         return Err(format!(
-            "there is no replica of the shards {}: add the surveys of other surviving nodes with --with, or restore the backup",
+            "there is no replica of the shards {}, nor of any split from them: add the surveys of other \
+                 surviving nodes with --with, or restore the backup",
             list(&missing)
         ));
     }

@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::SYSTEM_SHARD;
 use everstep_raft::Leadership;
 use futures::future::join_all;
 use parking_lot::Mutex;
@@ -14,7 +13,7 @@ use proto::everstep::peer::v1::AnnounceLeaderRequest;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::Server;
+use crate::{Server, SYSTEM_SHARD};
 
 #[derive(Default)]
 pub(crate) struct LeaderHints(Mutex<BTreeMap<u32, watch::Sender<Leadership>>>);

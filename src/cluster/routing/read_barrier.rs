@@ -8,13 +8,12 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::SYSTEM_SHARD;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout_at, Instant};
 
 use crate::tasks::Tasks;
-use crate::{RouteError, Router};
+use crate::{RouteError, Router, SYSTEM_SHARD};
 
 /// Maximum number of readers queued for a shard's barrier. Further readers wait until the queue has capacity.
 const WAITING_MAX: usize = 4096;

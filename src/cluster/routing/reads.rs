@@ -17,8 +17,7 @@ use proto::Message;
 use statemachine::split::layout;
 use statemachine::tables::RunKey;
 use statemachine::{tables, Kv, Reject};
-use tokio::time::timeout_at;
-use tokio::time::Instant;
+use tokio::time::{timeout_at, Instant};
 use tonic::{Code, Status};
 
 use super::router::Attempt;

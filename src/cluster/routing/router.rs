@@ -9,19 +9,19 @@
 //! tries the new owner, still with the same op id.
 
 use std::borrow::Borrow;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use everstep_base::boxed;
 use everstep_base::telemetry::traces;
-use everstep_raft::{Group, Groups, Leadership, ProposeError, ReadError, ReadView, Work};
+use everstep_raft::{Group, Groups, Leadership, ProposeError, ReadError, Work};
 use futures::future::BoxFuture;
 use opentelemetry::KeyValue;
 use parking_lot::Mutex;
 use proto::everstep::peer::v1 as peer;
 use proto::temporal::api::query::v1::WorkflowQuery;
 use statemachine::{budget, op, Rule};
-use std::collections::BTreeMap;
 use tokio::time::{timeout_at, Instant};
 use tonic::Status;
 

@@ -1,15 +1,18 @@
 //! Finds the subject of an op, message or row: the workflow, schedule, activity or batch job that it concerns.
 
-use proto::everstep::{
-    batch::v1 as batch, deployment::v1 as deployment, schedule::v1 as schedule, standalone::v1 as standalone,
-};
-use proto::everstep::{migration::v1 as migration, nexus::v1 as nexus};
+use proto::everstep::batch::v1 as batch;
+use proto::everstep::deployment::v1 as deployment;
+use proto::everstep::migration::v1 as migration;
+use proto::everstep::nexus::v1 as nexus;
+use proto::everstep::schedule::v1 as schedule;
+use proto::everstep::standalone::v1 as standalone;
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::Message;
 
 use super::{Subject, SubjectKind};
 use crate::nexus::standalone::NO_EVENT;
-use crate::op::{op::Kind, ChildRef, Deliver, NamespaceMetadata, Op, Proposal, Sender, TaskRef};
+use crate::op::op::Kind;
+use crate::op::{ChildRef, Deliver, NamespaceMetadata, Op, Proposal, Sender, TaskRef};
 use crate::tables::{self, List, RunKey, VisibleKey};
 use crate::{Fault, Kv};
 

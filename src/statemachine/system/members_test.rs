@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 
-use crate::op::{answer, op::Kind, *};
+use crate::op::op::Kind;
+use crate::op::{answer, *};
 use crate::state::{Cluster, MemberState, Node};
 use crate::{apply, tables, MemoryKv, Txn};
 

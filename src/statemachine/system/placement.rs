@@ -3,12 +3,10 @@
 //! planner or leader from undoing a later change.
 
 use super::members::refuse;
-use crate::op::SetReplicas;
-use crate::op::{answer, Done, PlaceShard, PreferLeader, SettleShard};
+use crate::op::{answer, Done, PlaceShard, PreferLeader, SetReplicas, SettleShard};
 use crate::reject::Decided;
 use crate::split::layout;
-use crate::Rule;
-use crate::{state, tables, Context, Effect};
+use crate::{state, tables, Context, Effect, Rule};
 
 /// Sets the voters of a shard. The previous voters may vote until the shard has settled.
 pub fn place(ctx: &mut Context<'_, '_>, op: &PlaceShard) -> Decided<answer::Kind> {

@@ -5,8 +5,7 @@ use super::members::refuse;
 use crate::op::{answer, Done, RecoverCluster};
 use crate::reject::Decided;
 use crate::state::MemberState;
-use crate::Rule;
-use crate::{state, tables, Context, Effect};
+use crate::{state, tables, Context, Effect, Rule};
 
 /// Removes the lost nodes. Their ids can't be used again, and the cluster gets a new UUID, so that they can't
 /// connect if they come back.

@@ -26,6 +26,7 @@ pub fn change(ctx: &mut Context<'_, '_>, op: &ChangeShards) -> Decided<answer::K
         Some(Step::Plan(split) | Step::Finish(split)) if !fits(ctx, &cluster, split)? => {
             return refuse("the split does not fit the slot map")
         }
+        Some(Step::Plan(_)) if cluster.wanted_shards == 0 => return refuse("the splits were canceled"),
         Some(Step::Plan(split)) => {
             if cluster.planned_split.get_or_insert_with(|| split.clone()) != split {
                 return refuse("another split is planned");
@@ -36,12 +37,22 @@ pub fn change(ctx: &mut Context<'_, '_>, op: &ChangeShards) -> Decided<answer::K
             if op.founders.is_empty() || !op.founders.iter().all(|node| may_vote(&parent, *node)) {
                 return refuse("the parent's voters have changed");
             }
+            let preferred_leader =
+                Some(parent.preferred_leader).filter(|node| op.founders.contains(node)).unwrap_or_default();
             for child in &split.children {
                 let [voters, previous, founders] = std::array::from_fn(|_| op.founders.clone());
                 tables::put_slot_range(ctx.txn, child);
                 tables::put_placement(
                     ctx.txn,
-                    &Placement { shard: child.shard, voters, previous, founders, version: 1, ..Placement::default() },
+                    &Placement {
+                        shard: child.shard,
+                        voters,
+                        previous,
+                        founders,
+                        preferred_leader,
+                        version: 1,
+                        ..Placement::default()
+                    },
                 );
             }
             cluster.planned_split.take_if(|planned| planned.parent == split.parent);

@@ -5,8 +5,7 @@
 use crate::op::{answer, Done, EndSweep};
 use crate::reject::Decided;
 use crate::split::layout;
-use crate::state::Cluster;
-use crate::state::{Namespace, Sweep};
+use crate::state::{Cluster, Namespace, Sweep};
 use crate::{tables, Context, Effect, Fault};
 
 /// Starts a sweep, replacing any sweep in progress for the namespace.

@@ -6,13 +6,13 @@
 //! | Standby   | (none) | standby::Standby |
 //! | Lineage   | (none) | state::Lineage   |
 
-use crate::state::{Lineage, Split};
 use proto::everstep::standby::v1::Standby;
 use proto::Message;
 
 use super::rows::read;
 use super::{KeyWriter, Table};
 use crate::slot::SHARD_WIDE;
+use crate::state::{Lineage, Split};
 use crate::{Fault, Format, Kv, Rule, Txn};
 
 fn key(table: Table) -> Vec<u8> {

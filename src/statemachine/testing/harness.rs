@@ -5,9 +5,9 @@ use proto::temporal::api::deployment::v1::WorkerDeploymentOptions;
 use super::failures;
 use super::leader_state::LeaderState;
 use crate::limits::Limits;
+use crate::op::op::Kind;
 use crate::op::{
-    answer, op::Kind, AckOutbox, Answer, Deliver, NamespaceMetadata, Op, Poller, Proposal, StartTask, TaskRef,
-    TimeAndSeed,
+    answer, AckOutbox, Answer, Deliver, NamespaceMetadata, Op, Poller, Proposal, StartTask, TaskRef, TimeAndSeed,
 };
 use crate::tables::DeadlineKey;
 use crate::time::DAY;

@@ -4,8 +4,7 @@
 use axum::response::Response;
 use axum::Extension;
 use everstep_base::version;
-use everstep_cluster::splits;
-use everstep_cluster::{failover, problems, survival, NodeState};
+use everstep_cluster::{failover, problems, splits, survival, NodeState};
 use maud::{html, Markup};
 use prost_types::Timestamp;
 use proto::everstep::admin::v1::{DrainNodeRequest, NodeStatus, ShardReplica, ShardStatus, TransferLeaderRequest};

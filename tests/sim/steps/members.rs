@@ -2,7 +2,8 @@
 //! change: the simulated shards keep their replicas.
 
 use bytes::Bytes;
-use statemachine::op::{self, op::Kind};
+use statemachine::op::op::Kind;
+use statemachine::op::{self};
 use statemachine::state::{Cluster, MemberState, Node, Placement, SlotRange, Survival};
 use statemachine::{tables, SLOTS};
 

@@ -12,9 +12,8 @@ use statemachine::{tables, Format};
 
 use super::StepKind;
 use crate::ops::OpName;
-use crate::require;
 use crate::world::SYSTEM;
-use crate::{sound, Checked, Random, World};
+use crate::{require, sound, Checked, Random, World};
 
 pub fn split_a_copy(world: &mut World, random: &mut Random) -> Checked {
     let ranges = sound(tables::slot_ranges(&world.shards[SYSTEM].kv))?;

@@ -26,8 +26,13 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use another::STRANGER;
 use anyhow::Context;
+pub use geography::Geography;
+pub use growth::install;
+pub use layout::Addresses;
 use parking_lot::Mutex;
+use process::Process;
 use tokio::time::Instant;
 
 use crate::disk::Disk;
@@ -35,12 +40,6 @@ use crate::net::links::Links;
 use crate::net::netns::Namespaces;
 use crate::net::proxy::Proxy;
 use crate::net::Net;
-use process::Process;
-
-pub use another::STRANGER;
-pub use geography::Geography;
-pub use growth::install;
-pub use layout::Addresses;
 
 /// Settings of the cluster under test.
 #[derive(Debug, Clone)]

@@ -5,7 +5,7 @@ use std::time::Duration;
 use everstep_backup::RestoreOptions;
 use everstep_cluster::{has_planned_voters, splits, Recovery};
 use proto::everstep::admin::v1::{
-    ClusterStatusResponse, RemoveNodeRequest, ReplicaStatus, SetReplicasRequest, SplitShardsRequest,
+    ClusterStatusResponse, RemoveNodeRequest, ReplicaStatus, SetReplicasRequest, SplitShardsRequest, Survey,
 };
 use statemachine::state::Replicas;
 use statemachine::testing::harness::START;
@@ -32,8 +32,10 @@ async fn begin_splits(site: &Site) {
     let shards = checks::shards(site).await.len() as u32 + pick(&[0, 1, 3]);
     world::note(format!("the operator wants {shards} shards"));
     world::count("requests for splits");
-    let ask =
-        async || within(20, admin(pick(&site.nodes)).split_shards(SplitShardsRequest { shards, dry_run: false })).await;
+    let ask = async || {
+        within(20, admin(pick(&site.nodes)).split_shards(SplitShardsRequest { shards: Some(shards), dry_run: false }))
+            .await
+    };
     eventually(90, "progress", async || ask().await.map_err(|error| error.message().to_owned())).await;
 }
 
@@ -189,6 +191,19 @@ pub async fn recovered_from_several_nodes() {
     for recovery in site.nodes.iter().map(open) {
         let plan = recovery.plan(surveys.clone()).expect("one of three replicas is left");
         recovery.run(plan).expect("it is written");
+    }
+    let first = site.nodes[0];
+    let replan = |surveys: &[Survey]| {
+        let recovery = open(&first);
+        recovery.plan(surveys.to_vec()).and_then(|plan| recovery.run(plan))
+    };
+    if replan(&surveys[..surveys.len() - 1]).is_ok() {
+        world::count("forgotten surveys");
+        site.start_all().await;
+        seconds(5).await;
+        faults::inject([Fault::Killed(first)]).await;
+        faults::heal();
+        replan(&surveys).expect("nothing has changed");
     }
     load.use_nodes(&site.nodes);
     come_to_rest(&site).await;
