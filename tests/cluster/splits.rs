@@ -27,11 +27,11 @@ async fn splits_are_rehearsed_made_and_canceled() {
         status.expect("it is healthy")["shards"].as_array().expect("a list").len() - 1
     };
 
-    assert_eq!(shards_at_rest().await, 2);
-    let rehearsed = cluster("shards 3 --dry-run").await.expect("it is possible");
-    assert_eq!(shards_at_rest().await, 2);
-    assert_eq!(cluster("shards 3").await.expect("it is done")["splits"], rehearsed["splits"]);
     assert_eq!(shards_at_rest().await, 3);
+    let rehearsed = cluster("shards 4 --dry-run").await.expect("it is possible");
+    assert_eq!(shards_at_rest().await, 3);
+    assert_eq!(cluster("shards 4").await.expect("it is done")["splits"], rehearsed["splits"]);
+    assert_eq!(shards_at_rest().await, 4);
     assert!(cluster("shards 2").await.expect_err("it is refused").contains("cannot be merged"));
 
     cluster("shards 1000 --no-wait").await.expect("it begins");

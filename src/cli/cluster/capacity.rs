@@ -45,9 +45,7 @@ impl Shards {
             "",
         )?;
         let result = match count {
-            None => {
-                "the splits that have not begun are canceled; `everstep cluster status` shows whether one has".into()
-            }
+            None => "no further split will begin; `everstep cluster status` shows whether one is under way".into(),
             Some(count) if dry_run => {
                 splits.iter().try_for_each(|split| output.step(&describe(split)))?;
                 format!("the cluster would have {}; nothing was changed", data_shards(count))

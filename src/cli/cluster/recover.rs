@@ -98,7 +98,8 @@ fn warning(node: u64, lost: &[u64], ends: &[u64]) -> String {
 fn warning_for_several(plan: &RecoveryPlan) -> String {
     let mut text = format!(
         "The nodes {} will continue without the nodes {}, which can never return with their data.\nEach \
-                 shard keeps its newest replica, and the others are deleted. Later changes are lost.\n",
+                 shard keeps its newest replica, and the others are deleted. Later changes are lost.\nMake sure that \
+         the lost nodes are off: if they are only cut off, both sides accept writes.\n",
         list(&plan.survivors),
         list(&plan.lost)
     );

@@ -138,7 +138,7 @@ pub(super) fn to_table(status: &ClusterStatusResponse) -> String {
         status.cluster_id,
         if status.frozen { " (frozen: it only answers reads)" } else { "" },
         status.answered_by,
-        format(status),
+        if status.cluster_id.is_empty() { String::new() } else { format(status) },
         table(&nodes),
         table(&shards),
         failover::role(status).map(|role| role + "\n").unwrap_or_default() + &survival::summary(status),

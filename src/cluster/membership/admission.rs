@@ -134,7 +134,8 @@ fn refuse_other_clusters(own: &ThisNode<'_>, others: &[&GreetResponse]) -> Optio
             list(&own.origin.founders),
         )));
     }
-    let refusal = lacks_majority(own, &nodes).or_else(|| others.iter().find_map(|answer| is_replaced(own, answer)));
+    let refusal =
+        lacks_majority(own, &nodes).or_else(|| outnumbered(own, &Vec::from_iter(others.iter().copied().cloned())));
     if refusal.is_none() {
         tracing::error!(nodes = list(&nodes), "ignoring nodes of another cluster with the same name; check `peers`");
     }
@@ -226,6 +227,18 @@ mod tests {
             |origin: &str| [1, 2].map(|node_id| GreetResponse { node_id, origin: origin.into(), ..Default::default() });
         assert_eq!(decided("restored/", &peers("/1,2,3")), Admission::NoCluster);
         assert!(refusal("restored/", &peers("other/1,2,3")).contains("another cluster"));
+    }
+
+    #[test]
+    fn a_lost_node_does_not_start_beside_a_recovered_minority() {
+        let origin = Origin::parse("first/1,2,3,4,5");
+        let own = ThisNode { node_id: 3, cluster_id: "c", incarnation: b"mine", started: 5, origin: &origin, nodes: 5 };
+        let survivors = [1, 2].map(|node_id| GreetResponse {
+            node_id,
+            origin: "recovered/".into(),
+            ..answer("c", false, "removed", "")
+        });
+        assert!(matches!(decide(&own, &survivors), Admission::Refused(why) if why.contains("restored or recovered")));
     }
 
     fn refusal(origin: &str, answers: &[GreetResponse]) -> String {

@@ -28,6 +28,9 @@ use crate::{Server, SYSTEM_SHARD};
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 const ROUNDS_PER_WARNING: u64 = 20;
 const NO_CLUSTER: &str = "the node's data does not contain the cluster: it had not finished joining";
+const HALF_RECOVERED: &str =
+    "the node has begun a recovery: start all survivors with that plan, or put back the copies of \
+                              all their data directories";
 
 /// A stopped node whose cluster can be recovered.
 pub struct Recovery {
@@ -55,7 +58,8 @@ impl Recovery {
                 tracing::warn!(shard, %error, "cannot apply the end of the shard's log");
             }
         }
-        let no_cluster = || refused(NO_CLUSTER.into());
+        let was_recovered = identity::Note::Recovery.read(data_dir)?.is_some();
+        let no_cluster = || refused(if was_recovered { HALF_RECOVERED } else { NO_CLUSTER }.into());
         let system = stopped.replica(SYSTEM_SHARD)?.ok_or_else(no_cluster)?;
         let mut survey = Survey { node_id, ..describe(&stopped, &system, cluster_id)?.ok_or_else(no_cluster)? };
         let mut replicas = BTreeMap::from([(SYSTEM_SHARD, system)]);
@@ -92,6 +96,8 @@ impl Recovery {
                 "node {node} was recovered already: start it, or put back the copy of its data directory, and \
                  make all surveys again"
             ));
+        } else if surveys.iter().all(|survey| survey.uuid != self.survey.uuid) {
+            return refuse(format!("node {node} was recovered since these surveys, or they are of another cluster"));
         } else if !surveys.contains(&self.survey) {
             return refuse(format!(
                 "the survey of node {node} is missing, or the node has run since: make it again, and repeat this \
@@ -155,6 +161,7 @@ pub(super) async fn finish(server: &Server, addresses: &[String]) -> Result<(), 
         }
         sleep(RETRY_DELAY).await;
     }
+    tracing::warn!(uuid = plan.uuid, "all survivors agree: the recovery begins, and can no longer be canceled");
     blocking::in_place(|| record_cluster(server.data_dir(), &origin_of(&plan).to_string()))?;
     for (&shard, kept) in &plan.kept {
         if kept.node == this_node {
