@@ -9,8 +9,9 @@ use bytes::Bytes;
 use proto::Message;
 use statemachine::deployment::version::queue_name;
 use statemachine::op::{answer, op::Kind, Answer, NamespaceMetadata, Op, Poller, Proposal, Reservation, TimeAndSeed};
+use statemachine::split::layout;
 use statemachine::testing::{harness::START, leader_state::LeaderState};
-use statemachine::{op_metadata, slot_of, Format, Outcome, Reject, Rule, TaskType, SLOTS};
+use statemachine::{op_metadata, slot_of, Format, Outcome, Reject, Rule, TaskType};
 
 use crate::api::Api;
 use crate::coverage::Coverage;
@@ -114,7 +115,8 @@ impl World {
     }
 
     pub fn shard_of(&self, namespace_id: &str, workflow_id: &str) -> usize {
-        SYSTEM + 1 + usize::from(slot_of(namespace_id, workflow_id)) * self.settings.shards / usize::from(SLOTS)
+        let slot = u32::from(slot_of(namespace_id, workflow_id));
+        SYSTEM + 1 + layout::ranges(self.settings.shards as u32, []).partition_point(|range| range.last_slot < slot)
     }
 
     pub fn namespace(&self, random: &mut Random) -> NamespaceMetadata {

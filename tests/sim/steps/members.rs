@@ -2,10 +2,11 @@
 //! change: the simulated shards keep their replicas.
 
 use bytes::Bytes;
+use statemachine::op;
 use statemachine::op::op::Kind;
-use statemachine::op::{self};
+use statemachine::split::layout;
 use statemachine::state::{Cluster, MemberState, Node, Placement, SlotRange, Survival};
-use statemachine::{tables, SLOTS};
+use statemachine::tables;
 
 use super::namespaces;
 use crate::world::{is_reject, SYSTEM};
@@ -26,11 +27,9 @@ fn call(world: &mut World, random: &mut Random, kind: Kind) -> Checked {
 
 pub fn init(world: &mut World, random: &mut Random) -> Checked {
     let (data_shards, format) = (world.settings.shards as u32, world.format().number());
-    let first_slot = |shard: u32| ((shard - 1) * u32::from(SLOTS)).div_ceil(data_shards);
-    let range = |shard| SlotRange { first_slot: first_slot(shard), last_slot: first_slot(shard + 1) - 1, shard };
     let op = op::InitCluster {
         cluster: Some(Cluster { data_shards, feature_level: format, first_format: format, ..Default::default() }),
-        slots: (1..=data_shards).map(range).collect(),
+        slots: layout::ranges(data_shards, []),
         nodes: (1..=FIRST_NODES).map(node).collect(),
         namespaces: vec![namespaces::registration(world, &world.settings.namespaces[0])],
     };
