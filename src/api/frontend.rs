@@ -232,6 +232,12 @@ impl Frontend {
 
     /// Refuses a request for a feature that the cluster's current data format does not support yet.
     pub fn require(&self, feature: &str, rule: Rule) -> Result<(), ApiError> {
+        if self.router.directory.cluster().is_none() {
+            return Err(everstep_cluster::RouteError::Unavailable {
+                why: "the cluster is not bootstrapped yet".into(),
+            }
+            .into());
+        }
         Ok(self.router.directory.require(feature, rule).map_err(Reject::failed_precondition)?)
     }
 
