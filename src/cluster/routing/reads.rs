@@ -21,7 +21,7 @@ use tokio::time::{timeout_at, Instant};
 use tonic::{Code, Status};
 
 use super::router::Attempt;
-use crate::{RouteError, Router, Target, Traffic, SYSTEM_SHARD};
+use crate::{Directory, RouteError, Router, Target, Traffic, SYSTEM_SHARD};
 
 /// How many shards one search reads at a time.
 const SHARDS_TOGETHER: usize = 16;
@@ -84,7 +84,7 @@ impl Router {
         consistency: Consistency,
         deadline: Instant,
     ) -> Result<R::Output, FetchError> {
-        match self.find(target, &read, consistency, deadline).await? {
+        match self.find(target, &read, consistency, deadline, Directory::replica).await? {
             Found::Output(encoded) => decode(encoded),
             Found::Rows(rows) if R::COST == Cost::Short => Ok(read.run(&rows, &|| true)?),
             Found::Rows(rows) => Box::pin(self.run(R::COST, deadline, move |in_time| read.run(&rows, in_time))).await,
@@ -104,8 +104,9 @@ impl Router {
         // A shard either answers for all its slots, or has retired and is replaced by its children here.
         while !left.is_empty() {
             let search = &*search;
-            let find =
-                |shard| async move { (shard, self.find(Target::Shard(shard), search, consistency, deadline).await) };
+            let find = |shard| async move {
+                (shard, self.find(Target::Shard(shard), search, consistency, deadline, Directory::replica).await)
+            };
             let mut parts = stream::iter(std::mem::take(&mut left)).map(find).buffer_unordered(SHARDS_TOGETHER).boxed();
             while let Some((shard, found)) = parts.next().await {
                 match found {
@@ -132,10 +133,10 @@ impl Router {
         Ok(elsewhere.into_iter().fold(self.run(S::COST, deadline, read).await?, |here, part| search.merge(here, part)))
     }
 
-    /// Returns a linearizable view of the system shard, or of one that this node leads. Others may have no replica here.
+    /// Returns a linearizable view of a local replica, once it has caught up. Only the system shard and led shards surely have one.
     #[boxed]
     pub async fn read(self: &Arc<Self>, target: Target<'_>, deadline: Instant) -> Result<ReadView, RouteError> {
-        match self.find(target, &GetShard {}, Consistency::Linearizable, deadline).await {
+        match self.find(target, &GetShard {}, Consistency::Linearizable, deadline, Directory::group).await {
             Ok(Found::Rows(rows)) => Ok(rows),
             Err(FetchError::Route(error)) => Err(error),
             Ok(Found::Output(_)) | Err(FetchError::Reject(_)) => {
@@ -144,7 +145,7 @@ impl Router {
         }
     }
 
-    /// Like [`crate::Directory::catch_up_with`], for a shard that may have no replica here.
+    /// Like [`Directory::catch_up_with`], for a shard that may have no replica here.
     #[boxed]
     pub async fn catch_up_with(&self, target: Target<'_>, time: i64, deadline: Instant) -> Result<(), FetchError> {
         let mut shard = self.directory.shard_of(target);
@@ -168,10 +169,11 @@ impl Router {
         read: &dyn Named,
         consistency: Consistency,
         deadline: Instant,
+        replica: fn(&Directory, u32) -> Option<Arc<Group>>,
     ) -> Result<Found, FetchError> {
         self.check_ready(target)?;
         let (mut shard, slot) = (self.directory.shard_of(target), target.slot());
-        if shard == SYSTEM_SHARD && self.directory.replica(shard).is_none() {
+        if shard == SYSTEM_SHARD && replica(&self.directory, shard).is_none() {
             // Every node has this shard, so it is being opened.
             Box::pin(self.barriers.pass(self, shard, deadline)).await?;
         }
@@ -180,12 +182,12 @@ impl Router {
                 Consistency::After { shard: written, .. } if written != shard => Consistency::Linearizable,
                 asked => asked,
             };
-            let found = match self.directory.replica(shard) {
+            let found = match replica(&self.directory, shard) {
                 Some(group) => match self.view(group, consistency, deadline).await {
                     Ok(rows) if owns(&rows, slot.map(u32::from)) => Ok(Found::Rows(rows)),
                     Ok(_) => Err(RouteError::Split.into()),
                     // The replica has moved away meanwhile.
-                    Err(_) if self.directory.replica(shard).is_none() && Instant::now() < deadline => continue,
+                    Err(_) if replica(&self.directory, shard).is_none() && Instant::now() < deadline => continue,
                     Err(error) => Err(error.into()),
                 },
                 None => self.send_read(request(shard, slot, read, consistency), deadline).await.map(Found::Output),
