@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{bail, ensure, Context};
 use everstep_backup::{self as backup, Succeeded};
 use everstep_base::config::Config;
+use everstep_base::tls::{Connector, Section};
+use everstep_cluster::lifecycle::Neighbours;
 use everstep_cluster::{Recovery, RecoveryPlan};
 use prost::Message;
 use proto::everstep::admin::v1::Survey;
@@ -54,6 +56,8 @@ impl Recover {
             "node {node} is the only node of its cluster and needs no recovery: start it"
         );
         ensure!(!plan.lost.is_empty(), "all nodes have survived, and need no recovery: start them");
+        let connector = Connector::new(Section::for_peers(&config.peer_tls)?.and_then(|section| section.caller));
+        recovery.require_lost(&plan, &Neighbours::new(&config, connector)).await?;
         self.confirm.ask(&match is_alone {
             true => warning(node, &plan.lost, &Vec::from_iter(plan.kept.values().map(|kept| kept.last.index))),
             false => warning_for_several(&plan),
@@ -91,6 +95,7 @@ fn warning(node: u64, lost: &[u64], ends: &[u64]) -> String {
          and more if node {node} was down or cut off before.\n\
          The other nodes can never return with their data. If one of them still has its data, compare first: the logs of node {node}\n\
          end at the entries {ends} (system shard, then the data shards). Recover the node whose logs end highest.\n\
+         Make sure that the other nodes are off: if they are only cut off, both sides accept writes.\n\
          The data gets this version's format, which earlier versions may not know.\n"
     )
 }

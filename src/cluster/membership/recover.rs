@@ -22,6 +22,7 @@ use tokio::time::sleep;
 
 use super::bootstrap::BootstrapError;
 use super::handshake;
+use super::lifecycle::Neighbours;
 use super::survey::RecoveryPlan;
 use crate::{Server, SYSTEM_SHARD};
 
@@ -83,6 +84,24 @@ impl Recovery {
 
     pub fn survey(&self) -> &Survey {
         &self.survey
+    }
+
+    /// Fails if a node that the plan takes for lost still runs in this cluster, because both sides could then accept writes.
+    pub async fn require_lost(&self, plan: &RecoveryPlan, neighbours: &Neighbours) -> Result<(), BootstrapError> {
+        let nodes = tables::nodes(&self.replicas[&SYSTEM_SHARD].rows())?;
+        let lost = nodes.iter().filter(|node| plan.lost.contains(&node.node_id));
+        let answers = join_all(lost.map(|node| neighbours.greet(&node.peer_address, self.survey.node_id))).await;
+        match answers
+            .iter()
+            .flatten()
+            .find(|answer| Origin::parse(&answer.origin).uuid.as_ref() == Some(&self.survey.uuid))
+        {
+            Some(answer) => Err(BootstrapError::Refused(format!(
+                "node {} is not lost, but running: stop it, and add its survey if it shall stay",
+                answer.node_id
+            ))),
+            None => Ok(()),
+        }
     }
 
     /// Plans the recovery from the surveys of all surviving nodes, or from this node alone if there are none.

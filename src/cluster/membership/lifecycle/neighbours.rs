@@ -68,7 +68,7 @@ impl Neighbours {
 
     /// Returns what the node at `address` knows about `node_id`. `None` if that node does not respond or has no
     /// cluster.
-    pub(super) async fn greet(&self, address: &str, node_id: u64) -> Option<GreetResponse> {
+    pub(crate) async fn greet(&self, address: &str, node_id: u64) -> Option<GreetResponse> {
         self.greet_with(address, GreetRequest { node_id, ..GreetRequest::default() }).await
     }
 
