@@ -33,6 +33,7 @@ mod records;
 pub mod requests;
 pub mod schedules;
 pub mod search_attributes;
+mod sorted;
 mod successor;
 pub mod trend;
 pub mod usage;

@@ -120,25 +120,38 @@ struct Progress<'a> {
 
 /// First matches in list order: one more than the page holds, which shows whether there is a next page.
 #[derive(Default)]
-struct Found {
+pub(super) struct Found<K> {
     /// The matching records by list position, each with its encoded size.
-    matches: BTreeMap<Place, (WorkflowExecutionInfo, usize)>,
+    pub(super) matches: BTreeMap<K, (WorkflowExecutionInfo, usize)>,
     bytes: usize,
 }
 
-impl Found {
-    fn insert(&mut self, place: Place, info: WorkflowExecutionInfo) {
-        let bytes = info.encoded_len();
+impl<K: Ord + Clone + AsRef<[u8]>> Found<K> {
+    /// Adds a match, and drops those that no longer fit into a page of `entries`.
+    pub(super) fn insert(&mut self, place: K, info: WorkflowExecutionInfo, entries: usize) {
+        let bytes = info.encoded_len() + place.as_ref().len();
         self.bytes += bytes;
         self.bytes -= self.matches.insert(place, (info, bytes)).map_or(0, |(_, bytes)| bytes);
+        while self.is_full_without(2, entries) {
+            self.pop();
+        }
+    }
+
+    pub(super) fn is_past_page(&self, place: &K, entries: usize) -> bool {
+        self.matches.last_key_value().is_some_and(|(last, _)| last < place) && self.is_full_without(1, entries)
+    }
+
+    /// Drops the match beyond the page. Returns the page's last position if there was one.
+    pub(super) fn end_page(&mut self, entries: usize) -> Option<K> {
+        self.is_full_without(1, entries).then(|| self.pop()).and_then(|()| self.last())
     }
 
     fn pop(&mut self) {
         self.bytes -= self.matches.pop_last().map_or(0, |(_, (_, bytes))| bytes);
     }
 
-    fn last(&self) -> Option<Place> {
-        self.matches.last_key_value().map(|(place, _)| *place)
+    fn last(&self) -> Option<K> {
+        self.matches.last_key_value().map(|(place, _)| place.clone())
     }
 
     /// Returns true if the matches, not counting the last `extra`, fill a page: by reaching `entries` or the size
@@ -158,10 +171,10 @@ impl Merge<'_> {
             let records = Records::new(*rows, list, self.query)?;
             progress.push(Progress { records, next: Some(*from) });
         }
-        let mut found = Found::default();
+        let mut found = Found::<Place>::default();
         let mut last = None;
         while let Some((at, behind)) = furthest_behind(&mut progress) {
-            if self.is_past_page(&found, &at) {
+            if found.is_past_page(&at, self.entries) {
                 break;
             }
             if !(self.in_time)() {
@@ -177,10 +190,7 @@ impl Merge<'_> {
             }
             behind.next = behind.records.step(&at, &mut |place, info| self.add(&mut found, place, info))?;
         }
-        if found.is_full_without(1, self.entries) {
-            found.pop();
-            last = found.last();
-        }
+        let last = found.end_page(self.entries).or(last);
         let next = last.map(|place| token(&list, &place, self.query.now())).unwrap_or_default();
         let keys = found.matches.keys().map(RunKey::of_place).collect();
         let tokens = found.matches.keys().map(|place| token(&list, place, self.query.now())).collect();
@@ -193,24 +203,17 @@ impl Merge<'_> {
     }
 
     /// Adds a match if it belongs to the page. Returns false if later records cannot belong to it.
-    fn add(&self, found: &mut Found, place: Place, info: WorkflowExecutionInfo) -> bool {
-        if self.is_past_page(found, &place) {
-            return false;
+    fn add(&self, found: &mut Found<Place>, place: Place, info: WorkflowExecutionInfo) -> bool {
+        let belongs = !found.is_past_page(&place, self.entries);
+        if belongs {
+            found.insert(place, info, self.entries);
         }
-        found.insert(place, info);
-        while found.is_full_without(2, self.entries) {
-            found.pop();
-        }
-        true
-    }
-
-    fn is_past_page(&self, found: &Found, place: &Place) -> bool {
-        found.is_full_without(1, self.entries) && found.last().is_some_and(|last| last < *place)
+        belongs
     }
 
     /// Prepares a record for the response. Removes search attributes that were deleted from the namespace and, for an
     /// open run, the history length, history size, transition count and duration.
-    fn shown(&self, mut info: WorkflowExecutionInfo) -> WorkflowExecutionInfo {
+    pub(super) fn shown(&self, mut info: WorkflowExecutionInfo) -> WorkflowExecutionInfo {
         info.memo.get_or_insert_with(Memo::default);
         info.root_execution = info.root_execution.or_else(|| info.execution.clone());
         let attributes = info.search_attributes.get_or_insert_with(Default::default);
@@ -271,7 +274,11 @@ mod tests {
             for (number, size) in (0..).zip(sizes) {
                 let mut place = Place::default();
                 place[0] = number;
-                found.insert(place, WorkflowExecutionInfo { task_queue: "q".repeat(*size), ..Default::default() });
+                found.insert(
+                    place,
+                    WorkflowExecutionInfo { task_queue: "q".repeat(*size), ..Default::default() },
+                    sizes.len(),
+                );
             }
             found.is_full_without(1, 3)
         };

@@ -102,6 +102,10 @@ impl Index<'_> {
                 _ => Plan::UNKNOWN,
             },
             Filter::HasPart(field, part) => self.with_part(field, part)?,
+            Filter::Like(field, pattern) => match pattern.longest_text() {
+                text if text.is_empty() => Plan::UNKNOWN,
+                text => Plan { is_exact: false, ..self.with_part(field, &text)? },
+            },
             Filter::IsNull(_) | Filter::Not(_) | Filter::HasPhrase(..) => Plan::UNKNOWN,
         })
     }

@@ -38,8 +38,11 @@ pub fn list_at(
     (query, now): (&str, i64),
     page: &PageRequest<'_>,
 ) -> Decided<Page> {
-    let now = start_of_page(list.id(&namespace.id), page.after)?.1.unwrap_or(now);
-    let query = Query::for_list_at(query, &namespace.search_attributes, list, now).map_err(Reject::from)?;
+    let now = match crate::sorted::time_in(page.after) {
+        Some(time) => time,
+        None => start_of_page(list.id(&namespace.id), page.after)?.1.unwrap_or(now),
+    };
+    let query = Query::for_page_at(query, &namespace.search_attributes, list, now).map_err(Reject::from)?;
     page_of(shards, (namespace, list), &query, page)
 }
 
@@ -116,6 +119,9 @@ pub fn page_of(
     page: &PageRequest<'_>,
 ) -> Decided<Page> {
     let merge = Merge { namespace, list, query, entries: entries_max(page.size), in_time: page.in_time };
+    if query.is_sorted() {
+        return merge.sorted_page(shards, page.after);
+    }
     merge.page(shards, &start_of_page(list.id(&namespace.id), page.after)?.0)
 }
 

@@ -108,7 +108,8 @@ pub(super) struct Statement {
     pub(super) condition: Option<Expr>,
     pub(super) group_by: Vec<Expr>,
     pub(super) has_having: bool,
-    pub(super) has_order: bool,
+    /// Each with `true` for DESC.
+    pub(super) order_by: Vec<(Expr, bool)>,
     pub(super) has_limit: bool,
 }
 

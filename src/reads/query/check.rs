@@ -127,6 +127,19 @@ impl<'n> Checker<'n> {
         parts.iter().map(|part| self.condition(part)).collect()
     }
 
+    /// Resolves a field of an ORDER BY.
+    pub(super) fn sortable(&mut self, expr: &Expr) -> Checked<Field> {
+        let named = self.column(expr)?;
+        if matches!(named.kind(), Kind::Text | Kind::KeywordList) {
+            return Err(Invalid::unsupported(format!(
+                "unable to sort by '{}' of type {}",
+                named.written,
+                type_name(named.kind())
+            )));
+        }
+        Ok(named.field)
+    }
+
     /// Resolves the field of a GROUP BY.
     pub(super) fn group(&mut self, expr: &Expr) -> Checked<Field> {
         Ok(self.column(expr)?.field)
@@ -148,7 +161,7 @@ impl<'n> Checker<'n> {
         let named = self.column(left)?;
         let values = self.literals(right, &named)?;
         let allowed = match (named.kind(), &operation) {
-            (kind, Operation::Contains) => kind == Kind::Keyword,
+            (kind, Operation::Contains | Operation::Like { .. }) => kind == Kind::Keyword,
             (Kind::Text, Operation::Compare(Comparison::Equal | Comparison::NotEqual)) => true,
             (Kind::Text, _) => false,
             (Kind::KeywordList, Operation::Compare(Comparison::Equal | Comparison::NotEqual)) => true,
@@ -210,6 +223,7 @@ enum Operation {
     Compare(Comparison),
     In { negated: bool },
     StartsWith { negated: bool },
+    Like { negated: bool },
     Contains,
 }
 
@@ -227,16 +241,16 @@ impl Operation {
             Operator::StartsWith => Self::StartsWith { negated: false },
             Operator::NotStartsWith => Self::StartsWith { negated: true },
             Operator::Contains => Self::Contains,
-            Operator::NullSafeEqual | Operator::Like | Operator::NotLike | Operator::Regexp | Operator::NotRegexp => {
-                return None
-            }
+            Operator::Like => Self::Like { negated: false },
+            Operator::NotLike => Self::Like { negated: true },
+            Operator::NullSafeEqual | Operator::Regexp | Operator::NotRegexp => return None,
         })
     }
 
     fn is_negated(&self) -> bool {
         match self {
             Self::Compare(comparison) => *comparison == Comparison::NotEqual,
-            Self::In { negated } | Self::StartsWith { negated } => *negated,
+            Self::In { negated } | Self::StartsWith { negated } | Self::Like { negated } => *negated,
             Self::Contains => false,
         }
     }
@@ -355,7 +369,7 @@ fn plain(
     right: &Expr,
     mut values: Vec<Value<'static>>,
 ) -> Checked<Filter> {
-    if !matches!(operation, Operation::StartsWith { .. } | Operation::Contains) {
+    if !matches!(operation, Operation::StartsWith { .. } | Operation::Contains | Operation::Like { .. }) {
         values.iter().try_for_each(|value| require_type(&named, value))?;
     }
     match operation {
@@ -364,9 +378,12 @@ fn plain(
             Err(Invalid::expression(format!("unexpected value type {}", right.type_name())))
         }
         Operation::Compare(comparison) => Ok(Filter::Compare(named.field, comparison, values.swap_remove(0))),
-        Operation::StartsWith { .. } | Operation::Contains => match values.swap_remove(0) {
+        Operation::StartsWith { .. } | Operation::Contains | Operation::Like { .. } => match values.swap_remove(0) {
             Value::Text(part) if operation == Operation::Contains => {
                 Ok(Filter::HasPart(named.field, part.to_lowercase()))
+            }
+            Value::Text(pattern) if matches!(operation, Operation::Like { .. }) => {
+                Ok(negated_if(operation.is_negated(), Filter::Like(named.field, super::like::Pattern::new(&pattern)?)))
             }
             Value::Text(prefix) => {
                 Ok(negated_if(operation.is_negated(), Filter::StartsWith(named.field, prefix.into_owned())))

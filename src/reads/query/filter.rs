@@ -78,6 +78,7 @@ pub enum Filter {
     StartsWith(Field, String),
     /// The value contains this text, ignoring case.
     HasPart(Field, String),
+    Like(Field, super::like::Pattern),
     /// The keyword list contains at least one of these keywords.
     Contains(Field, Vec<String>),
     /// The text contains at least one of these phrases, ignoring case. A phrase is a sequence of words.
@@ -109,6 +110,10 @@ impl Filter {
             },
             Self::HasPart(field, part) => match record.value(field)? {
                 Value::Text(text) => Some(has_part(&text, part)),
+                _ => None,
+            },
+            Self::Like(field, pattern) => match record.value(field)? {
+                Value::Text(text) => Some(pattern.matches(&text)),
                 _ => None,
             },
             Self::Contains(field, keywords) => Some(match record.value(field) {

@@ -298,6 +298,8 @@ impl<'q> Lexer<'q> {
 
     /// Reads a string in single or double quotes. A doubled quote stands for the quote; a backslash escapes as in MySQL.
     fn quoted_text(&mut self, quote: u8) -> Token {
+        let before = self.text[..self.at].trim_end().as_bytes();
+        let is_pattern = before.last_chunk::<4>().is_some_and(|word| word.eq_ignore_ascii_case(b"like"));
         self.at += 1;
         let mut text = String::new();
         loop {
@@ -308,6 +310,7 @@ impl<'q> Lexer<'q> {
             match (found == quote, next) {
                 (true, Some(next)) if next == char::from(quote) => text.push(next),
                 (true, _) => return self.token(Kind::Text, text),
+                (false, Some(next @ ('%' | '_' | '\\'))) if is_pattern => text.extend(['\\', next]),
                 (false, Some(next)) => text.push(unescaped(next)),
                 (false, None) => return self.token(Kind::Bad, text),
             }

@@ -10,8 +10,10 @@ mod ast;
 mod check;
 mod filter;
 mod lexer;
+mod like;
 pub mod literal;
 mod now;
+mod order;
 mod parser;
 mod record;
 #[cfg(test)]
@@ -76,6 +78,7 @@ impl From<Invalid> for Reject {
 pub struct Query {
     filter: Filter,
     grouped: bool,
+    order: Vec<order::SortField>,
     /// The value of `NOW()`, if the query contains it.
     now: Option<i64>,
 }
@@ -88,6 +91,13 @@ impl Query {
 
     /// Like [`Query::for_list`], with the given time as the value of `NOW()`.
     pub fn for_list_at(text: &str, custom: &BTreeMap<String, i32>, list: List, now: i64) -> Result<Self, Invalid> {
+        Some(Self::for_page_at(text, custom, list, now)?)
+            .filter(|query| !query.is_sorted())
+            .ok_or_else(|| Invalid::unsupported("'ORDER BY' clause"))
+    }
+
+    /// Like [`Query::for_list_at`], but accepts an ORDER BY.
+    pub fn for_page_at(text: &str, custom: &BTreeMap<String, i32>, list: List, now: i64) -> Result<Self, Invalid> {
         let query = Self::for_count_at(text, custom, list, now)?;
         if query.grouped {
             return Err(Invalid::unsupported("'GROUP BY' clause"));
@@ -104,7 +114,7 @@ impl Query {
     /// division.
     pub fn of(mut conditions: Vec<Filter>) -> Self {
         conditions.push(undivided());
-        Self { filter: Filter::And(conditions), grouped: false, now: None }
+        Self { filter: Filter::And(conditions), grouped: false, order: Vec::new(), now: None }
     }
 
     pub(crate) fn for_count_at(
@@ -114,9 +124,6 @@ impl Query {
         now: i64,
     ) -> Result<Self, Invalid> {
         let statement = parser::parse(text)?;
-        if statement.has_order {
-            return Err(Invalid::unsupported("'ORDER BY' clause"));
-        }
         if statement.has_limit {
             return Err(Invalid::unsupported("'LIMIT' clause"));
         }
@@ -139,13 +146,29 @@ impl Query {
         if list == List::Workflows && !checker.names_division {
             conditions.push(undivided());
         }
+        if statement.order_by.len() > order::FIELDS_MAX {
+            return Err(Invalid::unsupported(format!("'ORDER BY' clause with more than {} fields", order::FIELDS_MAX)));
+        }
+        let order = statement.order_by.iter().map(|(field, is_descending)| {
+            Ok(order::SortField { field: checker.sortable(field)?, is_descending: *is_descending })
+        });
+        let order = order.collect::<Result<_, Invalid>>()?;
         let (grouped, now) = (!statement.group_by.is_empty(), checker.names_now.then_some(now));
-        Ok(Self { filter: Filter::And(conditions), grouped, now })
+        Ok(Self { filter: Filter::And(conditions), grouped, order, now })
     }
 
     /// Returns the value of `NOW()`, if the query contains it.
     pub fn now(&self) -> Option<i64> {
         self.now
+    }
+
+    pub fn is_sorted(&self) -> bool {
+        !self.order.is_empty()
+    }
+
+    /// Appends bytes by which records sort as the ORDER BY says.
+    pub fn write_sort_key(&self, record: &Record<'_>, key: &mut Vec<u8>) {
+        self.order.iter().chain([&order::SortField::NEWEST_FIRST]).for_each(|field| field.write(record, key));
     }
 
     pub fn is_grouped_by_status(&self) -> bool {

@@ -123,8 +123,7 @@ impl Parser<'_> {
         }
         if self.next_if_word(Word::Order) {
             self.expect(Word::By)?;
-            self.order_list()?;
-            statement.has_order = true;
+            statement.order_by = self.order_list()?;
         }
         if self.next_if_word(Word::Limit) {
             self.expression()?;
@@ -140,14 +139,13 @@ impl Parser<'_> {
         Ok(statement)
     }
 
-    fn order_list(&mut self) -> Parsed<()> {
+    fn order_list(&mut self) -> Parsed<Vec<(Expr, bool)>> {
+        let mut fields = Vec::new();
         loop {
-            self.expression()?;
-            if !self.next_if_word(Word::Asc) {
-                self.next_if_word(Word::Desc);
-            }
+            let field = self.expression()?;
+            fields.push((field, !self.next_if_word(Word::Asc) && self.next_if_word(Word::Desc)));
             if !self.next_if_symbol(",") {
-                return Ok(());
+                return Ok(fields);
             }
         }
     }
@@ -234,7 +232,7 @@ impl Parser<'_> {
         }
         let compared = self.compare(operator, left)?;
         if matches!(operator, Operator::Like | Operator::NotLike) && self.next_if_word(Word::Escape) {
-            self.sum()?;
+            return Err(Invalid::unsupported("'ESCAPE' clause: escape with a backslash"));
         }
         Ok(compared)
     }
@@ -423,7 +421,7 @@ mod tests {
     fn clauses() {
         let statement = parse("a = 1 GROUP BY b, c ORDER BY d DESC, e LIMIT 1, 2").expect("a statement");
         assert_eq!(statement.group_by.len(), 2);
-        assert!(statement.has_order && statement.has_limit && !statement.has_having);
+        assert!(statement.order_by.len() == 2 && statement.has_limit && !statement.has_having);
         assert_eq!(parse("  ").expect("nothing"), Statement::default());
         assert_eq!(parse("GROUP BY b").expect("only a clause").condition, None);
     }

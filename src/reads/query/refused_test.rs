@@ -54,7 +54,6 @@ fn wrong_expressions_are_refused() {
             ("now() = 1", "must be a column name but was *sqlparser.FuncExpr"),
             ("WorkflowId + 1 = 2", "must be a column name but was *sqlparser.BinaryExpr"),
             ("(WorkflowId) = 'a'", "must be a column name but was *sqlparser.ParenExpr"),
-            ("WorkflowId LIKE 'a%'", "invalid operator 'like' in `WorkflowId like 'a%'`"),
             ("WorkflowId REGEXP 'a'", "invalid operator 'regexp' in `WorkflowId regexp 'a'`"),
             ("WorkflowId <=> 'a'", "invalid operator '<=>' in `WorkflowId <=> 'a'`"),
             ("WorkflowId = null", "unexpected value type *sqlparser.NullVal"),

@@ -176,6 +176,7 @@ fn fields(filter: &Filter) -> Vec<&Field> {
         | Filter::Between(field, ..)
         | Filter::StartsWith(field, _)
         | Filter::HasPart(field, _)
+        | Filter::Like(field, _)
         | Filter::Contains(field, _)
         | Filter::HasPhrase(field, _) => vec![field],
     }
