@@ -14,8 +14,8 @@ use criterion::{criterion_group, criterion_main, BatchSize, Criterion, Throughpu
 use everstep::matching::{
     Call, Lanes, Levels, Limits, Matching, Page, PollRequest, PollResult, Reply, Task, TaskSource, Topology,
 };
+use everstep::reads;
 use everstep::reads::visibility::PageRequest;
-use everstep::reads::{self};
 use everstep::storage::{LogEntry, LogId, LogStore, Resources, ShardLog, StateStore, StorageConfig};
 use futures::future::BoxFuture;
 use proto::temporal::api::command::v1::{command, Command, RecordMarkerCommandAttributes};

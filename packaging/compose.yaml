@@ -6,6 +6,7 @@ x-node: &node
   image: everstep:0.4.0
   pull_policy: never
   restart: on-failure
+  healthcheck: { test: [CMD, /usr/bin/everstep, health], interval: 5s, start_period: 30s }
 
 services:
   everstep-1:

@@ -60,6 +60,7 @@ const INTERNAL: &[&str] = &[
     "batch.proto",
     "standalone.proto",
     "key.proto",
+    "settings.proto",
     "standby.proto",
     "time_zones.proto",
     "deployment.proto",

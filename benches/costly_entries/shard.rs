@@ -54,7 +54,7 @@ pub fn largest(with_parts: impl Fn(usize) -> Kind) -> Kind {
     let is_proposed = |parts| {
         let op = Op { kind: Some(with_parts(parts)) };
         let encoded = op.encode_to_vec();
-        encoded.len() <= REQUEST_BYTES_MAX && budget::check_weight(&op, &encoded, &Limits::default()).is_ok()
+        encoded.len() <= REQUEST_BYTES_MAX && budget::check_weight(&op, &encoded, Limits::default().entry_steps).is_ok()
     };
     let parts: Vec<usize> = (1..1 << 18).collect();
     with_parts(parts.partition_point(|parts| is_proposed(*parts)))

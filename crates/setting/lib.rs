@@ -12,10 +12,10 @@ pub use serde;
 ///
 /// ```text
 /// /// Text for docs/config.md.
-/// name: Type as "module that reads and writes it" = default, min smallest value;
+/// name: Type as "module that reads and writes it" = default, min smallest value, max largest value;
 /// ```
 ///
-/// `as` and `min` are optional. An entry without a doc comment is a nested section. `computed` fields are not read
+/// `as`, `min` and `max` are optional. An entry without a doc comment is a nested section. `computed` fields are not read
 /// from the file: the server sets them at startup.
 #[macro_export]
 macro_rules! section {
@@ -24,7 +24,7 @@ macro_rules! section {
         pub struct $section:ident: $prefix:literal {
             $(
                 $(#[doc = $text:literal])*
-                $name:ident: $type:ty $(as $form:literal)? = $default:expr $(, min $least:expr)?;
+                $name:ident: $type:ty $(as $form:literal)? = $default:expr $(, min $least:expr $(, max $most:expr)?)?;
             )+
         }
         $(computed { $($(#[doc = $note:literal])+ $computed:ident: $kind:ty = $initial:expr;)+ })?
@@ -47,9 +47,12 @@ macro_rules! section {
             /// Each setting's full key and its documentation.
             pub const TEXTS: &[(&str, &str)] = &[$((concat!($prefix, stringify!($name)), concat!($($text),*)),)+];
 
-            /// Fails if any setting is below its declared minimum.
-            pub fn check_minimums(&self) -> Result<(), String> {
-                $($($crate::at_least(concat!($prefix, stringify!($name)), self.$name, $least)?;)?)+
+            /// Fails if any setting is outside its declared bounds.
+            pub fn check_bounds(&self) -> Result<(), String> {
+                $($(
+                    $crate::at_least(concat!($prefix, stringify!($name)), self.$name, $least)?;
+                    $($crate::at_most(concat!($prefix, stringify!($name)), self.$name, $most)?;)?
+                )?)+
                 Ok(())
             }
         }
@@ -76,7 +79,7 @@ macro_rules! bounded_numbers {
         })+
     };
 }
-bounded_numbers!(i32 i64 u32 u64 usize);
+bounded_numbers!(i32 i64 u32 u64 usize f64);
 
 /// Refuses a value below the minimum. The error names the key, the rule and the value.
 pub fn at_least<T: Bounded>(key: &str, value: T, least: T) -> Result<(), String> {
@@ -84,4 +87,12 @@ pub fn at_least<T: Bounded>(key: &str, value: T, least: T) -> Result<(), String>
         return Ok(());
     }
     Err(format!("{key}: must be {} or more, not {}", least.written(), value.written()))
+}
+
+/// Refuses a value above the maximum, like [`at_least`].
+pub fn at_most<T: Bounded>(key: &str, value: T, most: T) -> Result<(), String> {
+    if value <= most {
+        return Ok(());
+    }
+    Err(format!("{key}: must be {} or less, not {}", most.written(), value.written()))
 }

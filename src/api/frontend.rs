@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use everstep_auth::{Access, Authenticator, Grant, Refusal};
 use everstep_base::audit::{self, AuditLog};
-use everstep_base::config::Config;
+use everstep_base::config::{Config, LiveConfig};
 use everstep_base::listener::Client;
 use everstep_base::telemetry::requests::name_namespace;
 use everstep_base::token::{as_text, bad_task_token, QueryRef, TokenKind, Tokens};
@@ -64,7 +64,9 @@ pub struct Frontend {
     pub server: Arc<Server>,
     pub namespaces: Arc<Namespaces>,
     pub matching: Matching,
+    /// The node's file, for the keys that are not live.
     pub config: Arc<Config>,
+    pub live: Arc<LiveConfig>,
     pub memory: Arc<Memory>,
     pub quotas: Quotas,
     pub admission: Admission,
@@ -81,8 +83,10 @@ pub type Namespace = Arc<state::Namespace>;
 impl Frontend {
     pub fn new(parts: ApiParts) -> Self {
         let ApiParts { router, server, namespaces, matching, config, memory, authenticator, audit } = parts;
-        let quotas = Quotas::new(&config.frontend);
+        let live = router.directory.live.clone();
+        let quotas = Quotas::new(live.clone());
         Self {
+            live,
             router,
             server,
             namespaces,
@@ -131,6 +135,18 @@ impl Frontend {
     }
 
     // ---- namespaces ----
+
+    /// Returns the configuration that is in force for a namespace.
+    pub fn settings(&self, namespace: &state::Namespace) -> Arc<Config> {
+        self.live.of(name_of(namespace))
+    }
+
+    /// Waits until the data shards know a new namespace's own limits, if it has any.
+    pub async fn await_limits_of(&self, name: &str, deadline: Instant) {
+        if !Arc::ptr_eq(&self.live.of(name), &self.live.cluster()) {
+            self.server.await_limits(deadline).await;
+        }
+    }
 
     /// Returns true if the caller has the role that this request needs in the namespace.
     pub fn may_call<T>(&self, call: &Call<T>, namespace: &str) -> bool {
@@ -232,12 +248,7 @@ impl Frontend {
 
     /// Refuses a request for a feature that the cluster's current data format does not support yet.
     pub fn require(&self, feature: &str, rule: Rule) -> Result<(), ApiError> {
-        if self.router.directory.cluster().is_none() {
-            return Err(everstep_cluster::RouteError::Unavailable {
-                why: "the cluster is not bootstrapped yet".into(),
-            }
-            .into());
-        }
+        self.router.directory.cluster().ok_or_else(|| self.router.not_ready())?;
         Ok(self.router.directory.require(feature, rule).map_err(Reject::failed_precondition)?)
     }
 

@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::Arc;
 
-use everstep_base::config::Frontend;
+use everstep_base::config::LiveConfig;
 use everstep_base::rate_limit::{Limit, TokenBucket};
 use parking_lot::Mutex;
 use proto::temporal::api::enums::v1::{ResourceExhaustedCause as Cause, ResourceExhaustedScope as Scope};
@@ -40,57 +40,44 @@ impl LongPoll {
     }
 }
 
-/// Which of a namespace's two rate limits applies: the limit on all requests, or the limit on lists and counts.
+/// What a rate limit counts: all requests to this node, a namespace's requests, or its lists and counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum Rate {
+    Node,
     Any,
     Visibility,
 }
 
 pub struct Quotas {
-    host: Option<Mutex<TokenBucket<Instant>>>,
+    live: Arc<LiveConfig>,
     namespaces: Mutex<HashMap<(String, Rate), TokenBucket<Instant>>>,
     polls: Mutex<HashMap<(String, LongPoll), Arc<AtomicU32>>>,
-    namespace_rate: u32,
-    /// Burst of a namespace, as a multiple of its rate.
-    burst_ratio: u32,
-    visibility_rate: u32,
-    polls_max: u32,
 }
 
 impl Quotas {
-    pub fn new(limits: &Frontend) -> Self {
-        let host = limits.requests_per_second;
-        Self {
-            host: (host > 0).then(|| Mutex::new(TokenBucket::full(Instant::now(), Limit::per_second(host.into())))),
-            namespaces: Mutex::default(),
-            polls: Mutex::default(),
-            namespace_rate: limits.namespace_requests_per_second,
-            burst_ratio: limits.namespace_burst_ratio.max(1),
-            visibility_rate: limits.namespace_visibility_requests_per_second,
-            polls_max: limits.namespace_long_polls,
-        }
+    pub fn new(live: Arc<LiveConfig>) -> Self {
+        Self { live, namespaces: Mutex::default(), polls: Mutex::default() }
     }
 
     /// Counts a request against the rate limits of its namespace and of this node, and refuses it if either is
     /// exceeded.
     pub fn admit(&self, namespace: &state::Namespace, now: Instant) -> Result<(), Reject> {
         let own = namespace.limits.map(|limits| limits.requests_per_second).filter(|rate| *rate > 0);
-        let rate = own.unwrap_or(self.namespace_rate);
-        if !self.take(&namespace.id, Rate::Any, rate, rate.saturating_mul(self.burst_ratio), now) {
+        let settings = &self.live.by_id(&namespace.id).frontend;
+        let rate = own.unwrap_or(settings.namespace_requests_per_second);
+        if !self.take(&namespace.id, Rate::Any, rate, rate.saturating_mul(settings.namespace_burst_ratio.max(1)), now) {
             return Err(exhausted(Cause::RpsLimit, Scope::Namespace, "namespace rate limit exceeded"));
         }
-        match &self.host {
-            Some(host) if !host.lock().try_take(now) => {
-                Err(exhausted(Cause::RpsLimit, Scope::System, "service rate limit exceeded"))
-            }
-            _ => Ok(()),
+        if !self.take("", Rate::Node, settings.requests_per_second, settings.requests_per_second, now) {
+            return Err(exhausted(Cause::RpsLimit, Scope::System, "service rate limit exceeded"));
         }
+        Ok(())
     }
 
     /// Counts a list or count request of a namespace, or refuses it.
     pub fn admit_visibility(&self, namespace_id: &str, now: Instant) -> Result<(), Reject> {
-        if !self.take(namespace_id, Rate::Visibility, self.visibility_rate, self.visibility_rate, now) {
+        let rate = self.live.by_id(namespace_id).frontend.namespace_visibility_requests_per_second;
+        if !self.take(namespace_id, Rate::Visibility, rate, rate, now) {
             return Err(exhausted(Cause::RpsLimit, Scope::Namespace, "namespace rate limit exceeded"));
         }
         Ok(())
@@ -100,7 +87,7 @@ impl Quotas {
     pub fn enter(&self, namespace: &state::Namespace, kind: LongPoll) -> Result<WaitingPoll, Reject> {
         let count = self.count(&namespace.id, kind);
         let own = namespace.limits.map(|limits| limits.pollers).filter(|pollers| *pollers > 0 && kind.is_by_worker());
-        let max = own.unwrap_or(self.polls_max);
+        let max = own.unwrap_or_else(|| self.live.by_id(&namespace.id).frontend.namespace_long_polls);
         let entered = WaitingPoll(count);
         let waiting = entered.0.fetch_add(1, Ordering::Relaxed) + 1;
         if max > 0 && waiting > max {
@@ -146,6 +133,7 @@ impl Drop for WaitingPoll {
 mod tests {
     use std::time::Duration;
 
+    use everstep_base::config::{Config, Frontend};
     use statemachine::reject::code;
 
     use super::*;
@@ -153,7 +141,7 @@ mod tests {
     fn quotas(change: impl FnOnce(&mut Frontend)) -> Quotas {
         let mut limits = Frontend::default();
         change(&mut limits);
-        Quotas::new(&limits)
+        Quotas::new(LiveConfig::new(Config { frontend: limits, ..Default::default() }))
     }
 
     fn namespace(id: &str) -> state::Namespace {

@@ -1,6 +1,7 @@
 //! Validates the search attributes in a request by the same rules that the state machine applies to workflow commands,
 //! and drops attributes without a value.
 
+use everstep_base::config::Config;
 use proto::temporal::api::common::v1::{Payload, SearchAttributes};
 use statemachine::op::NamespaceMetadata;
 use statemachine::visibility::attributes;
@@ -8,10 +9,16 @@ use statemachine::{Format, Reject};
 
 /// Refuses attributes that the namespace does not know or whose value has the wrong type. Adds the type to each attribute's
 /// metadata unless the caller did.
-pub fn prepare(sent: &mut Option<SearchAttributes>, namespace: &NamespaceMetadata) -> Result<(), Reject> {
+pub fn prepare(
+    sent: &mut Option<SearchAttributes>,
+    namespace: &NamespaceMetadata,
+    config: &Config,
+) -> Result<(), Reject> {
     let Some(attributes) = sent.as_ref() else { return Ok(()) };
-    let mut checked = attributes::check(namespace, attributes, Format::NEWEST).map_err(Reject::invalid_argument)?;
-    attributes::check_size(attributes).map_err(Reject::invalid_argument)?;
+    let limits = config.core_limits();
+    let mut checked =
+        attributes::check(namespace, attributes, Format::NEWEST, &limits).map_err(Reject::invalid_argument)?;
+    attributes::check_size(attributes, &limits).map_err(Reject::invalid_argument)?;
     checked.indexed_fields.retain(|_, payload| !is_absent(payload));
     *sent = (!checked.indexed_fields.is_empty()).then_some(checked);
     Ok(())
@@ -38,7 +45,7 @@ mod tests {
             ..Default::default()
         };
         let mut sent = Some(SearchAttributes { indexed_fields: [(name.to_owned(), payload)].into() });
-        prepare(&mut sent, &namespace).map_err(|reject| reject.message().to_owned())?;
+        prepare(&mut sent, &namespace, &Config::default()).map_err(|reject| reject.message().to_owned())?;
         Ok(sent)
     }
 

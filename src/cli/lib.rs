@@ -19,6 +19,7 @@ mod cluster;
 mod config;
 mod confirm;
 pub mod dev;
+mod health;
 mod ignored;
 mod init;
 mod inspect;
@@ -96,7 +97,9 @@ enum Command {
     Chaos(Box<everstep_chaos::Args>),
     /// Show a stopped node's stored data: Raft logs, workflow runs and table sizes.
     Inspect(inspect::Args),
-    /// Validate a configuration file, or print the configuration reference.
+    /// Exit with 0 if a node serves clients. For the health checks of containers.
+    Health(health::Args),
+    /// Change settings without a restart, validate a configuration file, or print the reference.
     Config(config::Args),
     /// Create, renew and rotate a cluster's CA and TLS certificates.
     Tls(tls::Args),
@@ -173,7 +176,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
             Command::Import(args) => return Box::pin(migration::import(*args)).await,
             Command::Export(args) => return Box::pin(migration::export(*args)).await,
             Command::Inspect(args) => inspect::run(&args),
-            Command::Config(args) => config::run(&args),
+            Command::Config(args) => return config::run(&args).await, Command::Health(args) => health::run(args).await,
             Command::Tls(args) => tls::run(args),
             Command::Key(args) => key::run(args).await,
             Command::Namespace(args) => namespace::run(args).await,

@@ -6,11 +6,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use everstep_base::telemetry::exporter::replace_queues;
+use everstep_base::telemetry::tasks;
 use everstep_base::{blocking, boxed};
 use everstep_cluster::{now, Router};
+use everstep_matching::Matching;
+use futures::StreamExt;
 use statemachine::deployment::version::task_queue_of;
 use statemachine::tables::ReadyKey;
-use statemachine::{Fault, Kv, TaskType};
+use statemachine::time::MINUTE;
+use statemachine::{Fault, Kv, QueueKey};
 use tokio::time::sleep;
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(15);
@@ -18,6 +22,16 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(15);
 const QUEUES_MAX: usize = 256;
 /// Maximum number of rows counted per shard. With more rows the gauges are lower bounds.
 const ROWS_MAX: i64 = 200_000;
+
+/// A queue has no poller if none has polled it for this long.
+const NO_POLLER_TIME: i64 = 2 * MINUTE;
+
+/// The number of waiting tasks that became ready in a span of time, by namespace and queue.
+#[derive(Default)]
+struct Added {
+    during: std::ops::Range<i64>,
+    tasks: BTreeMap<(String, QueueKey), u64>,
+}
 
 /// A backlog gauge's labels: namespace, task queue and task type.
 type Queue = (String, String, &'static str);
@@ -31,17 +45,24 @@ struct Waiting {
 
 /// Updates the gauges regularly. Runs until dropped.
 #[boxed]
-pub async fn report_backlogs(router: Arc<Router>) {
+pub async fn report_backlogs(router: Arc<Router>, matching: Matching) {
+    // The pollers from before this node's start may be unknown.
+    let mut since = now() + NO_POLLER_TIME;
     loop {
         sleep(REPORT_INTERVAL).await;
+        let mut added = Added { during: since..now(), ..Default::default() };
+        since = since.max(added.during.end);
         let led_shards = router.directory.data_shards().into_iter().filter(|&shard| router.directory.leads(shard));
         let led_shards: Vec<_> = led_shards.filter_map(|shard| router.directory.local(shard)).collect();
         let read = blocking::spawn(move || {
             let mut waiting = BTreeMap::new();
-            led_shards.iter().try_for_each(|rows| add_shard(rows, &mut waiting)).map(|()| waiting)
+            led_shards.iter().try_for_each(|rows| add_shard(rows, &mut waiting, &mut added)).map(|()| (waiting, added))
         });
         match read.await {
-            Ok(Ok(waiting)) => replace_queues(|| waiting.iter().for_each(|(queue, waiting)| set(queue, *waiting))),
+            Ok(Ok((waiting, added))) => {
+                replace_queues(|| waiting.iter().for_each(|(queue, waiting)| set(queue, *waiting)));
+                count_unpolled(&matching, added).await;
+            }
             Ok(Err(fault)) => tracing::error!(%fault, "cannot count the ready tasks"),
             // The runtime is shutting down.
             Err(_) => return,
@@ -49,8 +70,18 @@ pub async fn report_backlogs(router: Arc<Router>) {
     }
 }
 
+async fn count_unpolled(matching: &Matching, added: Added) {
+    let count = |((namespace, queue), count): ((String, QueueKey), u64)| async move {
+        if matching.last_poll(std::slice::from_ref(&queue)).await.is_none_or(|time| time < now() - NO_POLLER_TIME) {
+            tasks::Queue { namespace: &namespace, name: task_queue_of(&queue.name), task_type: queue.task_type }
+                .added_without_poller(count);
+        }
+    };
+    futures::stream::iter(added.tasks).for_each_concurrent(16, count).await;
+}
+
 /// Adds the ready tasks of one shard. Leaves out sticky queues: their tasks move to the normal queue within seconds.
-fn add_shard(rows: &dyn Kv, waiting: &mut BTreeMap<Queue, Waiting>) -> Result<(), Fault> {
+fn add_shard(rows: &dyn Kv, waiting: &mut BTreeMap<Queue, Waiting>, added: &mut Added) -> Result<(), Fault> {
     let (mut from, mut left) = (None, ROWS_MAX);
     let mut seen = BTreeSet::new();
     for _ in 0..QUEUES_MAX {
@@ -60,18 +91,18 @@ fn add_shard(rows: &dyn Kv, waiting: &mut BTreeMap<Queue, Waiting>) -> Result<()
         if !row.normal_queue.is_empty() || !seen.insert(first.queue.clone()) {
             continue;
         }
-        let kind = match first.queue.task_type {
-            TaskType::Workflow => "Workflow",
-            TaskType::Activity => "Activity",
-            TaskType::Nexus => "Nexus",
-        };
-        let entry = waiting.entry((row.namespace, task_queue_of(&first.queue.name).into(), kind)).or_default();
+        let (kind, mut new) = (tasks::type_name(first.queue.task_type), 0);
+        let entry = waiting.entry((row.namespace.clone(), task_queue_of(&first.queue.name).into(), kind)).or_default();
         ReadyKey::count(rows, &first.queue, &mut |_, ready_time| {
             entry.tasks += 1;
+            new += u64::from(added.during.contains(&ready_time));
             entry.oldest = if entry.oldest == 0 { ready_time } else { entry.oldest.min(ready_time) };
             left -= 1;
             left > 0
         })?;
+        if new > 0 {
+            *added.tasks.entry((row.namespace, first.queue)).or_default() += new;
+        }
         if left <= 0 {
             return Ok(());
         }
@@ -85,6 +116,7 @@ fn set((namespace, queue, kind): &Queue, waiting: Waiting) {
         metrics::Label::new("namespace", namespace.clone()),
         metrics::Label::new("taskqueue", queue.clone()),
         metrics::Label::from_static_parts("task_type", kind),
+        metrics::Label::from_static_parts("service_name", "matching"),
     ];
     metrics::gauge!("approximate_backlog_count", labels.iter()).set(waiting.tasks as f64);
     metrics::gauge!("approximate_backlog_age_seconds", labels.iter()).set(age as f64 / 1e9);
@@ -93,7 +125,7 @@ fn set((namespace, queue, kind): &Queue, waiting: Waiting) {
 #[cfg(test)]
 mod tests {
     use statemachine::tables::RunKey;
-    use statemachine::{state, MemoryKv, QueueKey, Txn};
+    use statemachine::{state, MemoryKv, TaskType, Txn};
 
     use super::*;
 
@@ -122,7 +154,9 @@ mod tests {
         let mut kv = MemoryKv::default();
         kv.write(txn.into_writes());
         let mut waiting = BTreeMap::new();
-        add_shard(&kv, &mut waiting).expect("readable");
+        let mut added = Added { during: 20..40, ..Default::default() };
+        add_shard(&kv, &mut waiting, &mut added).expect("readable");
+        assert_eq!(Vec::from_iter(added.tasks.into_values()), [2]);
         let queue = |name: &str| ("default".to_owned(), name.to_owned(), "Workflow");
         let expected = [(queue("q"), Waiting { tasks: 3, oldest: 10 }), (queue("r"), Waiting { tasks: 1, oldest: 40 })];
         assert_eq!(waiting, BTreeMap::from(expected));

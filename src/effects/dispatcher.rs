@@ -62,9 +62,10 @@ impl EffectDispatcher {
         }
     }
 
-    /// Updates matching with the configuration of all queues, after the node has started or installed a snapshot of the
+    /// Reads the live settings and the configuration of all queues, after the node has started or installed a snapshot of the
     /// system shard.
     pub fn configure_all(&self) {
+        self.parts.directory.update_settings();
         let Some(rows) = self.parts.directory.local(SYSTEM_SHARD) else { return };
         match tables::queue_configs(&rows, None, usize::MAX) {
             Ok(rows) => self.parts.matching.configure(rows.into_iter().filter_map(queue_and_config).collect()),
@@ -104,11 +105,9 @@ impl EffectDispatcher {
                 }
             }
             Effect::QueueConfigChanged { queue } => self.configure(queue),
-            Effect::RunEnded { namespace, status } if leader.is_some() => telemetry::run_ended(&namespace, status),
-            Effect::ActivityTimedOut { namespace, kind } if leader.is_some() => {
-                telemetry::activity_timed_out(&namespace, kind);
-            }
-            Effect::RunEnded { .. } | Effect::ActivityTimedOut { .. } | Effect::RoutingChanged => {}
+            Effect::Ended(labels, ending) if leader.is_some() => telemetry::ended(*labels, ending),
+            Effect::Ended(..) | Effect::RoutingChanged => {}
+            Effect::SettingsChanged => self.parts.directory.update_settings(),
             Effect::VersionDeleted(queues) => self.parts.matching.retire(&queues),
             Effect::ClusterChanged => {
                 self.parts.directory.row_versions.cluster_changed();
@@ -159,7 +158,11 @@ impl EffectSink for EffectDispatcher {
             if matches!(effect, Effect::RoutingChanged | Effect::ClusterChanged) {
                 leaders.iter().for_each(|(led, leader)| leader.routing(*led == shard));
             }
+            let may_change_settings = matches!(effect, Effect::SettingsChanged | Effect::ClusterChanged);
             self.dispatch(shard, effect, leader);
+            if may_change_settings {
+                leaders.values().for_each(ShardLeader::settings);
+            }
         }
     }
 

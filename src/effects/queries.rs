@@ -236,7 +236,10 @@ mod tests {
 
     fn registry() -> Arc<QueryRegistry> {
         let peers = Peers::new("test", 1, Vec::new()).expect("a printable cluster id");
-        QueryRegistry::new(Directory::new(Arc::new(peers)), 2)
+        QueryRegistry::new(
+            Directory::new(Arc::new(peers), everstep_base::config::LiveConfig::new(Default::default())),
+            2,
+        )
     }
 
     fn run() -> RunRef {

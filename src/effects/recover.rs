@@ -38,6 +38,7 @@ pub(super) struct ShardLeader {
     namespaces: Arc<Notify>,
     routing: Arc<Notify>,
     own_routing: Arc<Notify>,
+    settings: Arc<Notify>,
     _stop: DropGuard,
 }
 
@@ -55,6 +56,7 @@ pub struct LedShard {
     namespaces: Arc<Notify>,
     routing: Arc<Notify>,
     own_routing: Arc<Notify>,
+    settings: Arc<Notify>,
     stop: CancellationToken,
 }
 
@@ -76,6 +78,7 @@ impl ShardLeader {
             namespaces: Arc::default(),
             routing: Arc::default(),
             own_routing: Arc::default(),
+            settings: Arc::default(),
             stop: tasks.stopping().child_token(),
         };
         let leader = Self {
@@ -89,6 +92,7 @@ impl ShardLeader {
             namespaces: led.namespaces.clone(),
             routing: led.routing.clone(),
             own_routing: led.own_routing.clone(),
+            settings: led.settings.clone(),
             _stop: led.stop.clone().drop_guard(),
         };
         (leader, led)
@@ -129,6 +133,11 @@ impl ShardLeader {
         if is_own {
             self.own_routing.notify_one();
         }
+    }
+
+    /// Wakes the copying of limits.
+    pub(super) fn settings(&self) {
+        self.settings.notify_one();
     }
 
     pub(super) fn cancel_activity(&self, cancellation: Cancellation) {
@@ -214,6 +223,10 @@ impl LedShard {
             let (of_nexus, sender) = (router.clone(), context.nexus.clone());
             tasks.restart_until("Nexus requests", stop, move || {
                 send_due(shard, of_nexus.clone(), sender.clone(), nexus.clone())
+            });
+            let (of_limits, settings) = (router.clone(), self.settings.clone());
+            tasks.restart_until("copies of limits", stop, move || {
+                crate::limits::copy_limits(shard, of_limits.clone(), settings.clone())
             });
             let (copier, mover) = (router.clone(), router.clone());
             tasks

@@ -13,8 +13,8 @@ use statemachine::op::TaskRef;
 use statemachine::tables::{id_bytes, ReadyKey, RunKey};
 use statemachine::workflow::{run, task};
 use statemachine::{Fault, QueueKey};
+use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
-use tokio::sync::mpsc::{self};
 
 use super::ready_tasks::task_of_row;
 use super::task_proposals::TaskRequest;

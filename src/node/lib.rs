@@ -182,12 +182,12 @@ impl Node {
         }
         warn_about_data_shards(&config, &backend.router);
 
-        namespaces.open();
         backend.dispatcher.configure_all();
+        namespaces.open();
         backend.homes.follow(&backend.tasks, &backend.matching);
         backend.tasks.spawn("balance", balance(backend.server.clone()));
         if config.listen.metrics.is_some() {
-            backend.tasks.spawn("backlogs", report_backlogs(backend.router.clone()));
+            backend.tasks.spawn("backlogs", report_backlogs(backend.router.clone(), backend.matching.clone()));
         }
         serving.send_replace(true);
         let format = backend.router.directory.format().number();
@@ -348,7 +348,7 @@ impl Backend {
             .context("cluster_id: must be printable")?;
         let peers =
             Arc::new(peers.with_connector(connector).with_test_delays(config.chaos.then_some(config.chaos_round_trip)));
-        let directory = Directory::new(peers.clone());
+        let directory = Directory::new(peers.clone(), everstep_base::config::LiveConfig::new(config.clone()));
         directory.set_unchecked(config.backup.storage.is_some());
         if config.chaos_hide_replicas {
             directory.hide_replicas();
@@ -374,7 +374,7 @@ impl Backend {
         let options = RouterOptions {
             groups: groups.clone(),
             tasks: tasks.clone(),
-            limits: config.core_limits(),
+
             hooks: queries,
             reservations: PollerReservations::new(directory.clone(), matching.clone()),
             directory,

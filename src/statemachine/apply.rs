@@ -13,8 +13,8 @@ use crate::system::calls::once;
 use crate::workflow::history_limits::within_limits;
 use crate::{
     access, activity, batch, callback, deadline, deployment, migration, namespace, nexus, outbox, quarantine, resync,
-    schedule, split, standalone, standby, system, tables, time_zones, update, visibility, workflow, Context, Effect,
-    Fault, Format, Reject, Rule, Txn,
+    schedule, settings, split, standalone, standby, system, tables, time_zones, update, visibility, workflow, Context,
+    Effect, Fault, Format, Reject, Rule, Txn,
 };
 
 /// Result of applying one proposal.
@@ -60,6 +60,9 @@ pub(crate) fn apply_from(txn: &mut Txn<'_>, proposal: &Proposal, source: Source)
     let now = now + local_clock_error();
     let mut ctx = Context::new(txn, now, format, proposal);
     ctx.shard = shard;
+    if ctx.has(Rule::LiveSettings) {
+        ctx.use_limits_of_cluster()?;
+    }
     if ctx.has(Rule::EntryBudget) {
         ctx.txn.budget = Budget::new(Cost::of_entry(&ctx.limits));
     }
@@ -202,6 +205,7 @@ fn rule_of(kind: &Kind) -> Option<Rule> {
         Kind::SetSurvival(_) => Some(Rule::Locations),
         Kind::SetReplicas(_) => Some(Rule::ReplicasOnVoters),
         Kind::ChangeShards(_) | Kind::RetireShard(_) => Some(Rule::Splits),
+        Kind::PutSettings(_) | Kind::CopyLimits(_) => Some(Rule::LiveSettings),
         _ => None,
     }
 }
@@ -276,6 +280,8 @@ fn decide(ctx: &mut Context<'_, '_>, kind: &Kind) -> Decided<answer::Kind> {
         Kind::SetReplicas(op) => system::placement::set_replicas(ctx, op),
         Kind::ChangeShards(op) => system::shards::change(ctx, op),
         Kind::RetireShard(op) => split::retire(ctx, op),
+        Kind::PutSettings(op) => once(ctx, |ctx| settings::put(ctx, op)),
+        Kind::CopyLimits(op) => settings::copy(ctx, op),
         Kind::JoinNode(op) => system::members::join(ctx, op),
         Kind::RemoveNode(op) => system::members::remove(ctx, op),
         Kind::FinishNode(op) => system::members::finish(ctx, op),

@@ -174,15 +174,22 @@ impl Budget {
 
 /// Rejects an encoded op that has so many parts (payloads, fields, commands) that decoding it would be too costly. The
 /// check runs before the op is proposed, because replicas decode an entry before its budget starts counting.
-pub fn check_weight(op: &crate::op::Op, encoded: &[u8], limits: &Limits) -> Result<(), Reject> {
+pub fn check_weight(op: &crate::op::Op, encoded: &[u8], entry_steps: u64) -> Result<(), Reject> {
     use crate::op::op::Kind;
-    // Task completions, schedules, batches and imports contain long lists by nature, so their limit is higher. Other
+    // Task completions, schedules, batches, imports and settings contain long lists by nature, so their limit is higher. Other
     // ops get less because their parts may be stored in rows that many later entries read.
     let has_lists = matches!(
         op.kind,
-        Some(Kind::CompleteWorkflowTask(_) | Kind::Schedule(_) | Kind::Batch(_) | Kind::Migration(_))
+        Some(
+            Kind::CompleteWorkflowTask(_)
+                | Kind::Schedule(_)
+                | Kind::Batch(_)
+                | Kind::Migration(_)
+                | Kind::PutSettings(_)
+                | Kind::CopyLimits(_)
+        )
     );
-    let most = limits.entry_steps / if has_lists { 6 } else { 30 };
+    let most = entry_steps / if has_lists { 6 } else { 30 };
     // An encoded byte adds at most 3 to the weight, so a short op need not be weighed. A standby's op holds entries that
     // its primary has weighed.
     if encoded.len() as u64 * 3 <= most || matches!(op.kind, Some(Kind::Standby(_))) {

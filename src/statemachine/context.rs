@@ -13,6 +13,7 @@ pub struct Context<'a, 'b> {
     /// The format under which the op is applied. Never older than the format of the shard's previous entries.
     pub format: Format,
     pub limits: Limits,
+    pub(crate) namespace_limits: Option<crate::settings::NamespaceLimits>,
     /// The shard's row before this entry. An op that succeeds may change its access.
     pub(crate) shard: ShardRow,
     /// Identifies the client's request. All retries of a request have the same op id.
@@ -49,7 +50,11 @@ impl<'a, 'b> Context<'a, 'b> {
             txn,
             now,
             format,
-            limits: Limits::from_proposal(proposal.limits.as_ref()),
+            limits: match format.has(Rule::LiveSettings) {
+                true => Limits::from_proposal(proposal.limits.as_ref()),
+                false => Limits::from_fields(proposal.limits.as_ref()),
+            },
+            namespace_limits: None,
             shard: ShardRow::default(),
             op_id: proposal.op_id.to_vec(),
             reservations: proposal.reservations.clone(),

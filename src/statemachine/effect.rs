@@ -5,6 +5,7 @@ use proto::everstep::quarantine::v1::{Quarantine, Refusal};
 use proto::temporal::api::common::v1::Priority;
 use proto::temporal::api::enums::v1::{TimeoutType, WorkflowExecutionStatus};
 
+use crate::activity::owner::Owner;
 use crate::op::{ReservationAnswer, TaskRef};
 
 /// Kind of task in a queue; the numbers are those of Temporal's `TaskQueueType`.
@@ -39,6 +40,49 @@ pub enum ScheduleEvent {
     BufferOverrun,
 }
 
+/// An outcome that metrics count.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Ending {
+    Run(WorkflowExecutionStatus),
+    TaskTimedOut(TimeoutType),
+    ActivityCompleted,
+    ActivityFailed,
+    ActivityCanceled,
+    ActivityTimedOut(TimeoutType),
+}
+
+/// The names by which metrics tell outcomes apart.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub struct Labels {
+    pub namespace: String,
+    pub task_queue: String,
+    pub workflow_type: String,
+    pub activity_type: String,
+}
+
+impl Ending {
+    pub(crate) fn of_run(self, run: &crate::state::Run) -> Effect {
+        let labels = Labels {
+            namespace: run.namespace.clone(),
+            task_queue: run.task_queue.clone(),
+            workflow_type: run.workflow_type.clone(),
+            activity_type: String::new(),
+        };
+        Effect::Ended(labels.into(), self)
+    }
+
+    pub(crate) fn of_activity(self, owner: &impl Owner, activity: &crate::state::Activity) -> Effect {
+        let owner = owner.metadata();
+        let labels = Labels {
+            namespace: owner.namespace.into(),
+            task_queue: activity.task_queue.clone(),
+            workflow_type: owner.workflow_type.into(),
+            activity_type: activity.activity_type.clone(),
+        };
+        Effect::Ended(labels.into(), self)
+    }
+}
+
 /// Identifies a task queue within a cluster. A sticky queue is a queue with its own name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct QueueKey {
@@ -70,20 +114,12 @@ pub enum Effect {
         next_event_id: i64,
         closed: bool,
     },
-    /// A run closed. Used only for metrics, like `ActivityTimedOut`.
-    RunEnded {
-        namespace: String,
-        status: WorkflowExecutionStatus,
-    },
+    /// A run, a workflow task or an activity attempt ended. Used only for metrics.
+    Ended(Box<Labels>, Ending),
     /// A schedule started or dropped an action. Used only for metrics.
     ScheduleCounted {
         namespace: String,
         what: ScheduleEvent,
-    },
-    /// An activity attempt timed out.
-    ActivityTimedOut {
-        namespace: String,
-        kind: TimeoutType,
     },
     /// The settings of a task queue changed.
     QueueConfigChanged {
@@ -101,6 +137,8 @@ pub enum Effect {
     },
     /// The node list, the slot map or the cluster record changed.
     ClusterChanged,
+    /// The live settings changed on the system shard.
+    SettingsChanged,
     /// A message to another shard was put in the outbox.
     OutboxReady {
         id: u64,

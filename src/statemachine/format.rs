@@ -244,6 +244,10 @@ rules! {
     ReplicasOnVoters since V4;
     /// A data shard can be split.
     Splits since V4;
+
+    // Settings
+    /// The cluster stores settings, which override the limits in proposals, also for single namespaces.
+    LiveSettings since V4;
 }
 
 /// A format version. A release freezes its newest format, so the first new rule after a release needs a new format.

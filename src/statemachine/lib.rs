@@ -54,6 +54,7 @@ pub mod resync;
 pub mod retry_policy;
 pub mod rfc3339;
 pub mod schedule;
+pub mod settings;
 pub mod slot;
 pub mod split;
 pub mod standalone;
@@ -76,7 +77,7 @@ pub mod testing;
 
 pub use apply::{apply, shard_row_for, Outcome};
 pub use context::Context;
-pub use effect::{Effect, QueueKey, ScheduleEvent, TaskType};
+pub use effect::{Effect, Ending, Labels, QueueKey, ScheduleEvent, TaskType};
 pub use fault::Fault;
 pub use format::{Format, Rule};
 pub use kv::{Kv, MemoryKv};

@@ -8,24 +8,44 @@ use proto::temporal::api::failure::v1::Failure;
 
 use crate::time::{duration, nanos_of, nanos_or_zero, SECOND, TIMEOUT_MAX};
 
-const INITIAL_INTERVAL: i64 = SECOND;
-const BACKOFF_COEFFICIENT: f64 = 2.0;
-/// The default maximum interval, as a multiple of the initial interval.
-const MAXIMUM_FACTOR: i64 = 100;
 /// Prefix of the entries in `non_retryable_error_types` that name a kind of timeout.
 const TIMEOUT_TYPE_PREFIX: &str = "TemporalTimeout:";
 
+/// The values for the fields that a policy leaves out.
+#[derive(Debug, Clone, Copy)]
+pub struct Defaults {
+    pub initial_interval: i64,
+    pub backoff_coefficient: f64,
+    /// The maximum interval, as a multiple of the initial interval.
+    pub maximum_interval_factor: f64,
+    pub maximum_attempts: i32,
+}
+
+impl Defaults {
+    pub const TEMPORAL: Self = Self {
+        initial_interval: SECOND,
+        backoff_coefficient: 2.0,
+        maximum_interval_factor: 100.0,
+        maximum_attempts: 0,
+    };
+}
+
 /// Sets each missing field to its default.
-pub fn fill_in(policy: &mut RetryPolicy) {
+pub fn fill_in(policy: &mut RetryPolicy, defaults: Defaults) {
     if nanos_or_zero(policy.initial_interval.as_ref()) == 0 {
-        policy.initial_interval = Some(duration(INITIAL_INTERVAL));
+        policy.initial_interval = Some(duration(defaults.initial_interval));
     }
     if nanos_or_zero(policy.maximum_interval.as_ref()) == 0 {
         let initial = nanos_or_zero(policy.initial_interval.as_ref());
-        policy.maximum_interval = Some(duration(initial.saturating_mul(MAXIMUM_FACTOR).min(TIMEOUT_MAX)));
+        // Temporal drops the factor's fraction too.
+        let maximum = initial.saturating_mul(defaults.maximum_interval_factor as i64);
+        policy.maximum_interval = Some(duration(maximum.min(TIMEOUT_MAX)));
     }
     if policy.backoff_coefficient == 0.0 {
-        policy.backoff_coefficient = BACKOFF_COEFFICIENT;
+        policy.backoff_coefficient = defaults.backoff_coefficient;
+    }
+    if policy.maximum_attempts == 0 {
+        policy.maximum_attempts = defaults.maximum_attempts;
     }
 }
 
@@ -192,7 +212,7 @@ mod tests {
             (policy(0, 0.5, 0, 1), policy(SECOND, 0.5, 100 * SECOND, 1)),
         ];
         for (mut given, filled) in cases {
-            fill_in(&mut given);
+            fill_in(&mut given, Defaults::TEMPORAL);
             assert_eq!(given, filled);
         }
     }

@@ -16,6 +16,7 @@ mod timeout;
 pub mod url;
 
 pub use callback::callbacks;
+use everstep_base::config::Limits;
 pub use link::links;
 pub use payload::{blob, blob_is_too_big, memo, shortened_failure};
 pub use policy::{signal_with_start_policies, start_policies};
@@ -69,6 +70,14 @@ pub fn required(what: &str, value: &str) -> Checked {
     length(what, value)
 }
 
+pub fn workflow_id(id: &str, limits: &Limits) -> Checked {
+    match id.len() {
+        0 => Err(refuse("WorkflowId is not set on request.")),
+        bytes if bytes > limits.workflow_id_bytes => Err(refuse("WorkflowId length exceeds limit.")),
+        _ => Ok(()),
+    }
+}
+
 /// Validates a request id, and generates one if it is missing, so that the op stays idempotent when the server itself
 /// retries the proposal.
 pub fn request_id(id: &mut String) -> Checked {
@@ -79,9 +88,12 @@ pub fn request_id(id: &mut String) -> Checked {
 }
 
 /// Validates the workflow id and run id in a request. An empty run id means the current run.
-pub fn execution(execution: Option<&WorkflowExecution>) -> Result<&WorkflowExecution, Reject> {
+pub fn execution<'e>(
+    execution: Option<&'e WorkflowExecution>,
+    limits: &Limits,
+) -> Result<&'e WorkflowExecution, Reject> {
     let execution = execution.ok_or_else(|| refuse("Execution is not set on request."))?;
-    required("WorkflowId", &execution.workflow_id)?;
+    workflow_id(&execution.workflow_id, limits)?;
     if !execution.run_id.is_empty() && tables::id_bytes(&execution.run_id).is_none() {
         return Err(refuse("Invalid RunId."));
     }
@@ -189,7 +201,7 @@ mod tests {
             (Some(of("w", run)), "ok"),
         ];
         for (given, expected) in cases {
-            assert_eq!(message(execution(given.as_ref()).map(|_| ())), expected);
+            assert_eq!(message(execution(given.as_ref(), &Limits::default()).map(|_| ())), expected);
         }
     }
 

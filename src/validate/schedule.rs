@@ -11,10 +11,9 @@ use proto::Message;
 use statemachine::reject::code;
 use statemachine::schedule::spec;
 use statemachine::workflow::options;
-use statemachine::Format;
-use statemachine::Reject;
+use statemachine::{Format, Reject};
 
-use super::{blob, length, memo, priority, refuse, required, retry_policy, start_task_queue, timeout, Checked};
+use super::{blob, memo, priority, refuse, required, retry_policy, start_task_queue, timeout, Checked};
 
 /// Maximum length of the notes of a pause (Temporal: ScheduleNotesSizeLimit).
 const NOTES_BYTES_MAX: usize = 1000;
@@ -50,7 +49,7 @@ pub fn started_workflow(schedule: &mut Schedule) -> Option<&mut NewWorkflowExecu
 }
 
 fn action(workflow: &mut NewWorkflowExecutionInfo, limits: &Limits, format: Format) -> Checked {
-    length("WorkflowId", &format!("{}{TIME_IN_ID}", workflow.workflow_id))?;
+    super::workflow_id(&format!("{}{TIME_IN_ID}", workflow.workflow_id), limits)?;
     let workflow_type = workflow.workflow_type.as_ref().map(|kind| kind.name.as_str());
     required("WorkflowType", workflow_type.unwrap_or_default())?;
     start_task_queue(&mut workflow.task_queue)?;
@@ -67,7 +66,7 @@ fn action(workflow: &mut NewWorkflowExecutionInfo, limits: &Limits, format: Form
         return Err(refuse("Scheduled workflow must not contain WorkflowIDReusePolicy"));
     }
     // Temporal checks the remaining fields only when the schedule starts a workflow, where no client sees the error.
-    retry_policy(&mut workflow.retry_policy.clone())?;
+    retry_policy(&mut workflow.retry_policy.clone(), statemachine::retry_policy::Defaults::TEMPORAL)?;
     priority(workflow.priority.as_ref())?;
     blob(workflow.input.as_ref(), limits)?;
     blob(workflow.header.as_ref(), limits)?;

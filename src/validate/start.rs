@@ -1,6 +1,6 @@
 //! Validates StartWorkflowExecution and SignalWithStartWorkflowExecution requests.
 
-use everstep_base::config::{Callbacks, Limits};
+use everstep_base::config::Config;
 use prost_types::Duration;
 use proto::temporal::api::taskqueue::v1::TaskQueue;
 use proto::temporal::api::workflow::v1::VersioningOverride;
@@ -16,14 +16,10 @@ use super::{
 };
 
 /// Checks a start, except its search attributes: `search_attributes::prepare` checks them against the namespace.
-pub fn start(
-    request: &mut StartWorkflowExecutionRequest,
-    limits: &Limits,
-    allowed: &Callbacks,
-    format: Format,
-) -> Checked {
-    required("WorkflowId", &request.workflow_id)?;
-    retry_policy(&mut request.retry_policy)?;
+pub fn start(request: &mut StartWorkflowExecutionRequest, config: &Config, format: Format) -> Checked {
+    let limits = &config.limits;
+    super::workflow_id(&request.workflow_id, limits)?;
+    retry_policy(&mut request.retry_policy, config.core_limits().workflow_retries())?;
     start_delay(&request.cron_schedule, &mut request.workflow_start_delay)?;
     cron_schedule(&request.cron_schedule, format)?;
     let workflow_type = request.workflow_type.as_ref().map(|kind| kind.name.as_str());
@@ -42,7 +38,7 @@ pub fn start(
         return Err(refuse("attaching request ID is required for attaching completion callbacks"));
     }
     priority(request.priority.as_ref())?;
-    callbacks(&mut request.completion_callbacks, &allowed.allowed_addresses)?;
+    callbacks(&mut request.completion_callbacks, &config.callbacks.allowed_addresses)?;
     let of_callbacks: Vec<_> = request.completion_callbacks.iter().flat_map(|callback| &callback.links).collect();
     request.links.retain(|link| !of_callbacks.contains(&link));
     links(request.links.iter().chain(of_callbacks), limits)?;
@@ -58,10 +54,11 @@ pub fn start(
 
 pub fn signal_with_start(
     request: &mut SignalWithStartWorkflowExecutionRequest,
-    limits: &Limits,
+    config: &Config,
     format: Format,
 ) -> Checked {
-    required("WorkflowId", &request.workflow_id)?;
+    let limits = &config.limits;
+    super::workflow_id(&request.workflow_id, limits)?;
     required("SignalName", &request.signal_name)?;
     let workflow_type = request.workflow_type.as_ref().map(|kind| kind.name.as_str());
     required("WorkflowType", workflow_type.unwrap_or_default())?;
@@ -71,7 +68,7 @@ pub fn signal_with_start(
     timeout("WorkflowRunTimeoutSeconds", &mut request.workflow_run_timeout)?;
     timeout("WorkflowTaskTimeoutSeconds", &mut request.workflow_task_timeout)?;
     signal_with_start_policies(&mut request.workflow_id_reuse_policy, &mut request.workflow_id_conflict_policy)?;
-    retry_policy(&mut request.retry_policy)?;
+    retry_policy(&mut request.retry_policy, config.core_limits().workflow_retries())?;
     start_delay(&request.cron_schedule, &mut request.workflow_start_delay)?;
     cron_schedule(&request.cron_schedule, format)?;
     length("Identity", &request.identity)?;
@@ -125,7 +122,7 @@ mod tests {
     fn refusal(change: impl FnOnce(&mut StartWorkflowExecutionRequest)) -> String {
         let mut request = valid();
         change(&mut request);
-        let checked = start(&mut request, &Limits::default(), &Callbacks::default(), Format::NEWEST);
+        let checked = start(&mut request, &Config::default(), Format::NEWEST);
         checked.map_or_else(|reject| reject.message().to_owned(), |()| "ok".into())
     }
 

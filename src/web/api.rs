@@ -141,6 +141,15 @@ impl Api {
         Ok(self.services.admin.cluster_status(request).await?.into_inner())
     }
 
+    /// Lists live settings. Whoever may describe a namespace may see its settings.
+    pub(super) async fn list_settings(&self, namespace: &str) -> Result<admin::ListSettingsResponse, Status> {
+        if !self.may_see_cluster() && (namespace.is_empty() || !self.may("DescribeNamespace", namespace)) {
+            return Err(Status::permission_denied("Request unauthorized."));
+        }
+        let request = Request::new(admin::ListSettingsRequest { namespace: namespace.into() });
+        Ok(self.services.admin.list_settings(request).await?.into_inner())
+    }
+
     /// Returns the quarantine records for an id, such as a workflow id. Users who may not read the namespace get none.
     pub(super) async fn quarantined(&self, namespace: &str, id: &str) -> Result<Vec<admin::Quarantined>, Status> {
         if !self.may("DescribeWorkflowExecution", namespace) {
@@ -221,6 +230,8 @@ calls! { operators, OPERATORS, operator {
 
 calls! { admin, ADMIN, admin {
     allow_callers(AllowCallersRequest) -> AllowCallersResponse;
+    change_settings(ChangeSettingsRequest) -> ChangeSettingsResponse;
+    plan_settings(PlanSettingsRequest) -> PlanSettingsResponse;
     drain_node(DrainNodeRequest) -> ChangeResponse;
     list_endpoints(ListEndpointsRequest) -> ListEndpointsResponse;
     transfer_leader(TransferLeaderRequest) -> ChangeResponse;

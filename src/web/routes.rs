@@ -6,8 +6,8 @@ use axum::Router;
 
 use super::login::Login;
 use super::pages::{
-    activities, attention, batches, cluster, deployments, endpoints, exported, namespaces, overview, schedules,
-    settings, task_queues, workers, workflow, workflows,
+    activities, attention, batches, cluster, deployments, endpoints, exported, live_settings, namespaces, overview,
+    schedules, settings, task_queues, workers, workflow, workflows,
 };
 
 /// Maximum size of a submitted form. It leaves space for the largest payload after URL encoding.
@@ -42,12 +42,14 @@ pub(super) fn pages(file_bytes_max: usize) -> Router<Login> {
         .route("/deployments", get(deployments::list))
         .route("/deployments/{deployment}", get(deployments::one).post(deployments::change))
         .route("/settings", get(settings::page).post(settings::change))
+        .route("/settings/live", get(live_settings::of_namespace))
         .route("/settings/attributes", post(settings::change_attributes));
     Router::new()
         .route("/", get(namespaces::page))
         .route("/namespaces", post(namespaces::create))
         .nest("/namespaces/{namespace}", in_namespace.layer(DefaultBodyLimit::max(FORM_BYTES_MAX)))
         .route("/cluster", get(cluster::page).post(cluster::change))
+        .route("/cluster/settings", get(live_settings::of_cluster).post(live_settings::change))
         .route("/endpoints", get(endpoints::list).post(endpoints::change))
         .route("/open", get(exported::form).post(exported::show).layer(DefaultBodyLimit::max(file_bytes_max)))
 }

@@ -22,5 +22,7 @@ mod queues;
 mod reflection;
 mod refusals;
 mod schedules;
+mod settings;
+mod sorted_lists;
 mod standalone;
 mod support;

@@ -30,6 +30,7 @@ NOT_FOLLOWED = {
     "performance.md": "runs benchmarks for minutes",
     "quarantine.md": "needs a server with a bug",
     "reference/quarantine.md": "needs a server with a bug",
+    "settings.md": "tests/migration runs its commands",
     "standby.md": "needs two clusters and a bucket",
     "zones-and-regions.md": "injects faults into five nodes for half a minute",
 }

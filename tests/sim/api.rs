@@ -7,24 +7,27 @@
 
 use std::time::Duration;
 
-use everstep_base::config::{AllowedAddress, Callbacks, Limits};
+use everstep_base::config::{AllowedAddress, Callbacks, Config, Limits};
 use everstep_validate as validate;
-use proto::everstep::{schedule::v1 as schedule, standalone::v1 as standalone};
+use proto::everstep::schedule::v1 as schedule;
+use proto::everstep::standalone::v1 as standalone;
 use proto::temporal::api::common::v1::SearchAttributes;
 use proto::temporal::api::schedule::v1::Schedule;
-use proto::temporal::api::workflow::v1::{post_reset_operation::Variant, WorkflowExecutionOptions};
+use proto::temporal::api::workflow::v1::post_reset_operation::Variant;
+use proto::temporal::api::workflow::v1::WorkflowExecutionOptions;
 use proto::temporal::api::workflowservice::v1::*;
-use statemachine::op::{op::Kind, NamespaceMetadata};
+use statemachine::op::op::Kind;
+use statemachine::op::NamespaceMetadata;
 use statemachine::visibility::attributes;
 use statemachine::workflow::options::check_mask;
 use statemachine::{Format, Reject};
+pub use validate::schedule::started_workflow;
 use validate::Checked;
-pub use validate::{schedule::started_workflow, ID_BYTES_MAX};
+pub use validate::ID_BYTES_MAX;
 
 /// The API of one node.
 pub struct Api {
-    limits: Limits,
-    callbacks: Callbacks,
+    config: Config,
     format: Format,
 }
 
@@ -37,12 +40,19 @@ impl Api {
             ..Limits::default()
         };
         let allowed_addresses = vec![AllowedAddress { pattern: "*".into(), allow_insecure: true }];
-        Self { limits, callbacks: Callbacks { allowed_addresses, ..Callbacks::default() }, format }
+        Self {
+            config: Config {
+                limits,
+                callbacks: Callbacks { allowed_addresses, ..Callbacks::default() },
+                ..Config::default()
+            },
+            format,
+        }
     }
 
     /// Checks the request of an op as its handler does.
     pub fn check(&self, kind: &mut Kind) -> Checked {
-        let limits = &self.limits;
+        let limits = &self.config.limits;
         match kind {
             Kind::StartWorkflow(op) => self.start(op.request.get_or_insert_default(), &op.namespace),
             Kind::UpdateWithStart(op) => {
@@ -52,7 +62,7 @@ impl Api {
             Kind::AdmitUpdate(op) => self.update(op.request.get_or_insert_default()),
             Kind::SignalWithStart(op) => {
                 let request = op.request.get_or_insert_default();
-                validate::signal_with_start(request, limits, self.format)?;
+                validate::signal_with_start(request, &self.config, self.format)?;
                 prepare(&mut request.search_attributes, &op.namespace)
             }
             Kind::SignalWorkflow(op) => {
@@ -100,13 +110,13 @@ impl Api {
     }
 
     fn start(&self, request: &mut StartWorkflowExecutionRequest, namespace: &Option<NamespaceMetadata>) -> Checked {
-        validate::start(request, &self.limits, &self.callbacks, self.format)?;
+        validate::start(request, &self.config, self.format)?;
         prepare(&mut request.search_attributes, namespace)
     }
 
     fn update(&self, request: &UpdateWorkflowExecutionRequest) -> Checked {
         let input = request.request.as_ref().and_then(|update| update.input.as_ref());
-        validate::blob(input.and_then(|input| input.args.as_ref()), &self.limits)
+        validate::blob(input.and_then(|input| input.args.as_ref()), &self.config.limits)
     }
 
     fn reset(&self, request: &ResetWorkflowExecutionRequest) -> Checked {
@@ -114,9 +124,9 @@ impl Api {
         operations.try_for_each(|operation| match operation {
             Variant::UpdateWorkflowOptions(wanted) => options(&wanted.workflow_execution_options, &wanted.update_mask),
             Variant::SignalWorkflow(wanted) => {
-                validate::links(&wanted.links, &self.limits)?;
-                validate::blob(wanted.input.as_ref(), &self.limits)?;
-                validate::blob(wanted.header.as_ref(), &self.limits)
+                validate::links(&wanted.links, &self.config.limits)?;
+                validate::blob(wanted.input.as_ref(), &self.config.limits)?;
+                validate::blob(wanted.header.as_ref(), &self.config.limits)
             }
         })
     }
@@ -128,7 +138,7 @@ impl Api {
                 let request = op.request.get_or_insert_default();
                 self.definition(&mut request.schedule, &op.namespace)?;
                 prepare(&mut request.search_attributes, &op.namespace)?;
-                validate::memo(request.memo.as_ref(), &self.limits)?;
+                validate::memo(request.memo.as_ref(), &self.config.limits)?;
                 request.initial_patch.as_ref().map_or(Ok(()), |patch| validate::schedule::patch(Some(patch)))
             }
             Kind::Update(op) => {
@@ -138,7 +148,7 @@ impl Api {
                     prepare(&mut request.search_attributes, &op.namespace)?;
                     request.search_attributes.get_or_insert_default();
                 }
-                validate::memo(request.memo.as_ref(), &self.limits)
+                validate::memo(request.memo.as_ref(), &self.config.limits)
             }
             Kind::Patch(op) => validate::schedule::patch(op.request.get_or_insert_default().patch.as_ref()),
             Kind::Delete(_)
@@ -151,7 +161,7 @@ impl Api {
     }
 
     fn definition(&self, schedule: &mut Option<Schedule>, namespace: &Option<NamespaceMetadata>) -> Checked {
-        validate::schedule::definition(schedule, &self.limits, self.format)?;
+        validate::schedule::definition(schedule, &self.config.limits, self.format)?;
         let workflow = schedule.as_mut().and_then(started_workflow);
         workflow.map_or(Ok(()), |workflow| prepare(&mut workflow.search_attributes, namespace))
     }
@@ -161,12 +171,13 @@ impl Api {
         match kind {
             Kind::Start(op) => {
                 let request = op.request.get_or_insert_default();
-                statemachine::standalone::start::scheduled(request).map_err(Reject::invalid_argument)?;
+                statemachine::standalone::start::scheduled(request, &Default::default())
+                    .map_err(Reject::invalid_argument)?;
                 validate::start_task_queue(&mut request.task_queue)?;
                 validate::timeout("StartDelay", &mut request.start_delay)?;
-                validate::blob(request.input.as_ref(), &self.limits)?;
-                validate::blob(request.header.as_ref(), &self.limits)?;
-                validate::links(&request.links, &self.limits)?;
+                validate::blob(request.input.as_ref(), &self.config.limits)?;
+                validate::blob(request.header.as_ref(), &self.config.limits)?;
+                validate::links(&request.links, &self.config.limits)?;
                 prepare(&mut request.search_attributes.clone(), &op.namespace)
             }
             Kind::Unpause(op) => validate::timeout("Jitter", &mut op.request.get_or_insert_default().jitter),
@@ -188,8 +199,9 @@ fn options(options: &Option<WorkflowExecutionOptions>, mask: &Option<prost_types
 /// Checks search attributes and drops those without a value, like `src/api/search_attributes.rs`.
 fn prepare(sent: &mut Option<SearchAttributes>, namespace: &Option<NamespaceMetadata>) -> Checked {
     let (Some(given), Some(namespace)) = (sent.as_ref(), namespace) else { return Ok(()) };
-    let mut checked = attributes::check(namespace, given, Format::NEWEST).map_err(Reject::invalid_argument)?;
-    attributes::check_size(given).map_err(Reject::invalid_argument)?;
+    let mut checked =
+        attributes::check(namespace, given, Format::NEWEST, &Default::default()).map_err(Reject::invalid_argument)?;
+    attributes::check_size(given, &Default::default()).map_err(Reject::invalid_argument)?;
     checked.indexed_fields.retain(|_, value| value.metadata.get("encoding").is_none_or(|name| name != "binary/null"));
     *sent = (!checked.indexed_fields.is_empty()).then_some(checked);
     Ok(())

@@ -69,6 +69,8 @@ ops! {
     SetSurvival since Locations by SetSurvival;
     SetReplicas since ReplicasOnVoters by SetReplicas;
     ChangeShards since Splits by Split;
+    PutSettings since LiveSettings by PutSettings;
+    CopyLimits since LiveSettings by CopyLimits;
     RecoverCluster by RecoverCluster;
     RestoreCluster by RestoreCluster;
     SwitchFormat by ConfirmFormat;

@@ -152,7 +152,7 @@ async fn dispatch(
     };
     let mut request = request.map_err(|why| bad_request(&why))?;
     if let Some(Variant::StartOperation(start)) = &mut request.variant {
-        if validate::blob_is_too_big(start.payload.as_ref(), &frontend.config.limits) {
+        if validate::blob_is_too_big(start.payload.as_ref(), &frontend.settings(&namespace).limits) {
             return Err(bad_request("input exceeds size limit"));
         }
         validate::request_id(&mut start.request_id).map_err(refused)?;
@@ -225,7 +225,7 @@ async fn try_completion(guard: &mut Guard<'_>, namespace: &str, head: &Parts, bo
     let (body, _reservation) = receive(gateway, &own, body).await?;
     let outcome = server::completion(&head.headers, body).map_err(|why| bad_request(&why))?;
     if let Some(outcome::Kind::Succeeded(success)) = &outcome.kind {
-        if success.result.as_ref().map_or(0, Message::encoded_len) > frontend.config.limits.blob_bytes {
+        if success.result.as_ref().map_or(0, Message::encoded_len) > frontend.settings(&own).limits.blob_bytes {
             return Err(bad_request("result exceeds size limit"));
         }
     }
@@ -233,7 +233,10 @@ async fn try_completion(guard: &mut Guard<'_>, namespace: &str, head: &Parts, bo
         operation: token.operation,
         outcome: Some(outcome),
         operation_token: headers::text(&head.headers, headers::TOKEN).into(),
-        links: links::for_event(&links::from_headers(&head.headers).unwrap_or_default(), &frontend.config.limits),
+        links: links::for_event(
+            &links::from_headers(&head.headers).unwrap_or_default(),
+            &frontend.settings(&own).limits,
+        ),
         sender: String::new(),
     };
     complete::propose(&frontend.router, op, 0, Instant::now() + CALL_TIMEOUT).await.map(drop)
@@ -246,7 +249,7 @@ async fn receive(
 ) -> Result<(Bytes, Option<Reservation>), Failure> {
     let frontend = &gateway.frontend;
     let own_limit = namespace.limits.map(|limits| limits.request_bytes as usize).filter(|bytes| *bytes > 0);
-    let bytes_max = frontend.config.limits.blob_bytes.min(own_limit.unwrap_or(usize::MAX));
+    let bytes_max = frontend.settings(namespace).limits.blob_bytes.min(own_limit.unwrap_or(usize::MAX));
     let received = frontend.memory.receive_http("DispatchNexusTask", body, bytes_max).await;
     received.map_err(|status| of_status(&status))
 }

@@ -73,7 +73,7 @@ pub(crate) fn reserve_decoded(
 ) -> Result<Option<Reservation>, ApiError> {
     let weight = Shape::of_request(method).map_or(0, |shape| shape.weigh(encoded));
     // This is above the limit of an op, so that a workflow task with too many commands fails with that reason.
-    limit_weight(weight, frontend.config.core_limits().entry_steps / 2)?;
+    limit_weight(weight, frontend.live.entry_steps() / 2)?;
     match ((weight * BYTES_PER_WEIGHT) as usize, &frontend.memory.decoded) {
         (..LARGE_BYTES, _) => Ok(None),
         (bytes, pool) if pool.has_room(0) => Ok(Some(pool.charge(bytes))),

@@ -57,7 +57,7 @@ pub fn activity_task(token: &[u8]) -> Option<TaskRef> {
             None => TemporalToken::decode(token).ok()?.into(),
         };
     let is_whole = (if standalone { scheduled_event_id == 0 } else { scheduled_event_id > 0 })
-        && crate::validate::required("WorkflowId", &workflow_id).is_ok()
+        && (1..=statemachine::limits::WORKFLOW_ID_BYTES_MAX).contains(&workflow_id.len())
         && [&namespace_id, &run_id].iter().all(|id| statemachine::tables::id_bytes(id).is_some());
     let task_type = TaskType::Activity as i32;
     is_whole.then(|| TaskRef {

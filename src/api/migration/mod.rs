@@ -8,8 +8,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use everstep_cluster::{Consistency, Target};
-use everstep_reads::requests::{GetCopies, GetStandalone};
-use proto::everstep::migration::v1::{op::Kind, Op};
+use everstep_reads::requests::{GetCopies, GetLastOutcome, GetStandalone};
+use proto::everstep::migration::v1::op::Kind;
+use proto::everstep::migration::v1::Op;
 use proto::everstep::migration_service::v1::import_request::Item;
 use proto::everstep::migration_service::v1::migration_service_server::{self, SERVICE_NAME};
 use proto::everstep::migration_service::v1::{
@@ -17,8 +18,11 @@ use proto::everstep::migration_service::v1::{
     GetMigrationResponse, GetStandaloneRequest, GetStandaloneResponse, ImportRequest, ImportResponse,
 };
 use proto::temporal::api::common::v1::Callback;
-use statemachine::op::{answer, op::Kind as OpKind, NamespaceMetadata};
-use statemachine::state::{self, migration::Stage};
+use proto::temporal::api::namespace::v1::NamespaceInfo;
+use statemachine::op::op::Kind as OpKind;
+use statemachine::op::{answer, NamespaceMetadata};
+use statemachine::state::migration::Stage;
+use statemachine::state::{self};
 use statemachine::{migration, tables, Reject, Rule};
 use tonic::{Request, Response, Status};
 
@@ -105,7 +109,27 @@ async fn get(frontend: &Frontend, call: Call<GetMigrationRequest>) -> Result<Get
         let rows = frontend.router.read(Target::System, call.until(CALL_TIMEOUT)).await?;
         queues.extend(tables::queue_configs(&rows, Some(&namespace.id), usize::MAX)?.into_iter().map(|row| row.name));
     }
-    Ok(GetMigrationResponse { namespace, limits: Some(frontend.config.core_limits().to_proposal()), queues })
+    let (deadline, request) = (call.until(CALL_TIMEOUT), call.message);
+    let config = frontend.live.of(&request.namespace);
+    if let Some(mut put) = request.schedule {
+        let info = Some(NamespaceInfo { name: request.namespace, ..Default::default() });
+        let planned =
+            Arc::new(state::Namespace { info, search_attributes: request.search_attributes, ..Default::default() });
+        schedule::check_imported(frontend, &planned, &mut put, deadline).await?;
+    }
+    let mut last_outcome = None;
+    if let Some(namespace) = namespace.as_ref().filter(|_| !request.last_outcome_of.is_empty()) {
+        let read = GetLastOutcome { namespace_id: namespace.id.clone(), schedule_id: request.last_outcome_of.clone() };
+        last_outcome = Some(frontend.read(&namespace.id, &request.last_outcome_of, read, deadline).await?);
+    }
+    Ok(GetMigrationResponse {
+        namespace,
+        limits: Some(config.core_limits().to_proposal()),
+        queues,
+        settings: everstep_base::config::live::changed(&config),
+        message_bytes_max: config.frontend.message_bytes_max as u64,
+        last_outcome,
+    })
 }
 
 async fn change(frontend: &Frontend, call: Call<ChangeMigrationRequest>) -> Result<ChangeMigrationResponse, ApiError> {
@@ -116,12 +140,14 @@ async fn change(frontend: &Frontend, call: Call<ChangeMigrationRequest>) -> Resu
         (Some(Kind::BeginImport(begin)), _) => {
             name.clone_into(&mut begin.info.get_or_insert_default().name);
             let retention = begin.config.as_ref().and_then(|config| config.workflow_execution_retention_ttl.as_ref());
-            validate::namespace::retention(retention, &frontend.config.limits)?;
+            validate::namespace::retention(retention, &frontend.live.cluster().limits)?;
             NamespaceMetadata::default()
         }
         (_, found) => namespace_metadata(&found.ok_or_else(|| Reject::namespace_not_found(name))?),
     });
-    match frontend.propose_to_system(OpKind::Migration(op), call.until(CALL_TIMEOUT)).await?.answer {
+    let done = frontend.propose_to_system(OpKind::Migration(op), call.until(CALL_TIMEOUT)).await?;
+    frontend.await_limits_of(name, call.until(CALL_TIMEOUT)).await;
+    match done.answer {
         answer::Kind::Namespace(changed) => Ok(ChangeMigrationResponse { namespace: changed.namespace }),
         _ => Err(ApiError::Internal("unexpected answer to a change of a migration")),
     }

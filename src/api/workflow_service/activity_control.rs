@@ -1,5 +1,6 @@
 //! Pauses, unpauses and resets activities, and changes their options.
 
+use everstep_base::config::Limits;
 use prost_types::FieldMask;
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::workflowservice::v1 as service;
@@ -18,7 +19,7 @@ pub async fn pause(
 ) -> Result<service::PauseActivityResponse, ApiError> {
     use service::pause_activity_request::Activity;
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
-    let workflow_id = target(call.message.execution.as_ref())?;
+    let workflow_id = target(call.message.execution.as_ref(), &frontend.settings(&namespace).limits)?;
     require_activity(match &call.message.activity {
         Some(Activity::Id(name) | Activity::Type(name)) => !name.is_empty(),
         None => false,
@@ -37,7 +38,7 @@ pub async fn unpause(
 ) -> Result<service::UnpauseActivityResponse, ApiError> {
     use service::unpause_activity_request::Activity;
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
-    let workflow_id = target(call.message.execution.as_ref())?;
+    let workflow_id = target(call.message.execution.as_ref(), &frontend.settings(&namespace).limits)?;
     require_activity(match &call.message.activity {
         Some(Activity::Id(name) | Activity::Type(name)) => !name.is_empty(),
         Some(Activity::UnpauseAll(all)) => *all,
@@ -57,7 +58,7 @@ pub async fn reset(
 ) -> Result<service::ResetActivityResponse, ApiError> {
     use service::reset_activity_request::Activity;
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
-    let workflow_id = target(call.message.execution.as_ref())?;
+    let workflow_id = target(call.message.execution.as_ref(), &frontend.settings(&namespace).limits)?;
     require_activity(match &call.message.activity {
         Some(Activity::Id(name) | Activity::Type(name)) => !name.is_empty(),
         Some(Activity::MatchAll(all)) => *all,
@@ -77,7 +78,7 @@ pub async fn update_options(
 ) -> Result<service::UpdateActivityOptionsResponse, ApiError> {
     use service::update_activity_options_request::Activity;
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
-    let workflow_id = target(call.message.execution.as_ref())?;
+    let workflow_id = target(call.message.execution.as_ref(), &frontend.settings(&namespace).limits)?;
     let request = &call.message;
     require_activity(match &request.activity {
         Some(Activity::Id(name) | Activity::Type(name)) => !name.is_empty(),
@@ -109,10 +110,10 @@ pub fn check_change(restores: bool, has_options: bool, mask: Option<&FieldMask>)
 
 /// Validates the execution and returns its workflow id. For the activity control RPCs, Temporal reports a missing
 /// execution as a missing workflow id.
-fn target(execution: Option<&WorkflowExecution>) -> Result<String, Reject> {
+fn target(execution: Option<&WorkflowExecution>, limits: &Limits) -> Result<String, Reject> {
     let none = WorkflowExecution::default();
     let execution = execution.unwrap_or(&none);
-    validate::required("WorkflowId", &execution.workflow_id)?;
+    validate::workflow_id(&execution.workflow_id, limits)?;
     if !execution.run_id.is_empty() && tables::id_bytes(&execution.run_id).is_none() {
         return Err(Reject::invalid_argument("Invalid RunId."));
     }

@@ -46,9 +46,9 @@ pub async fn start(
     }
     let request = &mut call.message;
     check_required(request)?;
-    check_targets(request)?;
+    check_targets(request, &frontend.settings(&namespace).limits)?;
     if let Some(operation) = &mut request.operation {
-        check_operation(operation, &frontend.config.limits)?;
+        check_operation(operation, &frontend.settings(&namespace).limits)?;
     }
     if !request.visibility_query.is_empty() {
         // The job runs an extended form of the client's query, which may exceed the length or nesting limit, so check
@@ -194,7 +194,7 @@ fn listed(info: WorkflowExecutionInfo) -> BatchOperationInfo {
 async fn check_room(frontend: &Frontend, namespace: &Namespace, deadline: Instant) -> Result<(), ApiError> {
     let running =
         count_matches(frontend, namespace, (ListKind::Batches, "ExecutionStatus = 'Running'".into()), deadline).await?;
-    if running.count < frontend.config.batches.running_per_namespace {
+    if running.count < frontend.settings(namespace).batches.running_per_namespace {
         return Ok(());
     }
     let why = "Max concurrent batch operations is reached";
@@ -223,7 +223,7 @@ pub fn check_required(request: &service::StartBatchOperationRequest) -> Checked 
     Ok(())
 }
 
-pub fn check_targets(request: &service::StartBatchOperationRequest) -> Checked {
+pub fn check_targets(request: &service::StartBatchOperationRequest, limits: &Limits) -> Checked {
     let expected = target_type(request);
     let why = match expected {
         ExecutionType::Activity => "this operation applies to activities only",
@@ -231,14 +231,14 @@ pub fn check_targets(request: &service::StartBatchOperationRequest) -> Checked {
     };
     // The older field has no type: for an operation on activities, its workflow ids are activity ids.
     for execution in named(request) {
-        validate::execution(Some(execution))?;
+        validate::execution(Some(execution), limits)?;
     }
     for execution in &request.target_executions {
         if execution.r#type() != ExecutionType::Unspecified && execution.r#type() != expected {
             return Err(refuse(why));
         }
         let (workflow_id, run_id) = (execution.business_id.clone(), execution.run_id.clone());
-        validate::execution(Some(&WorkflowExecution { workflow_id, run_id }))?;
+        validate::execution(Some(&WorkflowExecution { workflow_id, run_id }), limits)?;
     }
     Ok(())
 }

@@ -23,10 +23,12 @@ pub async fn request_cancel(
 ) -> Result<RequestCancelWorkflowExecutionResponse, ApiError> {
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
     let request = &mut call.message;
-    let workflow_id = validate::execution(request.workflow_execution.as_ref())?.workflow_id.clone();
+    let workflow_id = validate::execution(request.workflow_execution.as_ref(), &frontend.settings(&namespace).limits)?
+        .workflow_id
+        .clone();
     validate::request_id(&mut request.request_id)?;
     validate::length("Identity", &request.identity)?;
-    validate::links(&request.links, &frontend.config.limits)?;
+    validate::links(&request.links, &frontend.settings(&namespace).limits)?;
     let deadline = call.until(CALL_TIMEOUT);
     let op = RequestCancelWorkflow { namespace: Some(namespace_metadata(&namespace)), request: Some(call.message) };
     frontend.propose(&namespace.id, &workflow_id, Kind::RequestCancelWorkflow(op), deadline).await?;
@@ -39,10 +41,12 @@ pub async fn terminate(
 ) -> Result<TerminateWorkflowExecutionResponse, ApiError> {
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
     let request = &call.message;
-    let workflow_id = validate::execution(request.workflow_execution.as_ref())?.workflow_id.clone();
+    let workflow_id = validate::execution(request.workflow_execution.as_ref(), &frontend.settings(&namespace).limits)?
+        .workflow_id
+        .clone();
     validate::length("Identity", &request.identity)?;
-    validate::links(&request.links, &frontend.config.limits)?;
-    validate::blob(request.details.as_ref(), &frontend.config.limits)?;
+    validate::links(&request.links, &frontend.settings(&namespace).limits)?;
+    validate::blob(request.details.as_ref(), &frontend.settings(&namespace).limits)?;
     let deadline = call.until(CALL_TIMEOUT);
     let op = TerminateWorkflow { namespace: Some(namespace_metadata(&namespace)), request: Some(call.message) };
     frontend.propose(&namespace.id, &workflow_id, Kind::TerminateWorkflow(op), deadline).await?;
@@ -54,7 +58,8 @@ pub async fn delete(
     call: Call<DeleteWorkflowExecutionRequest>,
 ) -> Result<DeleteWorkflowExecutionResponse, ApiError> {
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
-    let execution = validate::execution(call.message.workflow_execution.as_ref())?;
+    let execution =
+        validate::execution(call.message.workflow_execution.as_ref(), &frontend.settings(&namespace).limits)?;
     let (workflow_id, deadline) = (&execution.workflow_id, call.until(CALL_TIMEOUT));
     // Resolve the run id before proposing. A deletion leaves no record behind, so a retried op without a run id could
     // delete the workflow's next run.
@@ -90,7 +95,8 @@ pub async fn reset_sticky_task_queue(
     call: Call<ResetStickyTaskQueueRequest>,
 ) -> Result<ResetStickyTaskQueueResponse, ApiError> {
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
-    let execution = validate::execution(call.message.execution.as_ref())?.clone();
+    let execution =
+        validate::execution(call.message.execution.as_ref(), &frontend.settings(&namespace).limits)?.clone();
     let op = ResetSticky {
         namespace: Some(namespace_metadata(&namespace)),
         workflow_id: execution.workflow_id.clone(),

@@ -13,12 +13,12 @@ pub async fn describe(
     call: Call<DescribeWorkflowExecutionRequest>,
 ) -> Result<DescribeWorkflowExecutionResponse, ApiError> {
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
-    let execution = validate::execution(call.message.execution.as_ref())?;
+    let execution = validate::execution(call.message.execution.as_ref(), &frontend.settings(&namespace).limits)?;
     let read = DescribeRun {
         namespace_id: namespace.id.clone(),
         workflow_id: execution.workflow_id.clone(),
         run_id: execution.run_id.clone(),
-        with_signals: frontend.config.features.signal_request_ids,
+        with_signals: frontend.settings(&namespace).features.signal_request_ids,
     };
     frontend.read(&namespace.id, &execution.workflow_id, read, call.until(CALL_TIMEOUT)).await
 }

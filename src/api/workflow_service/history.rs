@@ -42,25 +42,25 @@ pub async fn get(
         namespace = Box::pin(gate::await_import(frontend, &call, namespace)).await?;
     }
     let message = &call.message;
-    let execution = validate::execution(message.execution.as_ref())?;
+    let execution = validate::execution(message.execution.as_ref(), &frontend.settings(&namespace).limits)?;
     // Only the web UI sets this extension, to begin at a given event. The UI also needs decoded events, never raw
     // batches.
     let from_event: Option<&FromEvent> = call.extensions.get();
     let mut request = Request {
         workflow_id: execution.workflow_id.clone(),
         run_id: execution.run_id.clone(),
-        page_size: page_size(frontend, message.maximum_page_size),
+        page_size: page_size(frontend, &namespace, message.maximum_page_size),
         close_event_only: message.history_event_filter_type() == HistoryEventFilterType::CloseEvent,
         follows_next_run: call.follows_next_run,
         wait: message.wait_new_event,
         transient: !SHOWING_CLIENTS.contains(&call.client_name.as_str()),
-        raw: frontend.config.features.raw_history && from_event.is_none(),
+        raw: frontend.settings(&namespace).features.raw_history && from_event.is_none(),
         token: open_token(frontend, TokenKind::HistoryPage, &namespace.id, &message.next_page_token)?,
     };
     if let (None, Some(&FromEvent(event_id))) = (&request.token, from_event) {
         request.token = Some(Token { run_id: request.run_id.clone(), event_id });
     }
-    let timeout = frontend.config.frontend.history_poll_timeout;
+    let timeout = frontend.settings(&namespace).frontend.history_poll_timeout;
     let end = Instant::now() + call.remaining().map_or(timeout, |left| left.saturating_sub(TIME_BUFFER).min(timeout));
     let mut _waiting = request.wait.then(|| frontend.quotas.enter(&namespace, LongPoll::History)).transpose()?;
     let target = Target::Workflow { namespace_id: &namespace.id, workflow_id: &execution.workflow_id };
@@ -128,11 +128,11 @@ pub async fn get_reverse(
 ) -> Result<GetWorkflowExecutionHistoryReverseResponse, ApiError> {
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
     let message = &call.message;
-    let execution = validate::execution(message.execution.as_ref())?;
+    let execution = validate::execution(message.execution.as_ref(), &frontend.settings(&namespace).limits)?;
     let request = Request {
         workflow_id: execution.workflow_id.clone(),
         run_id: execution.run_id.clone(),
-        page_size: page_size(frontend, message.maximum_page_size),
+        page_size: page_size(frontend, &namespace, message.maximum_page_size),
         close_event_only: false,
         follows_next_run: true,
         wait: false,
@@ -147,8 +147,8 @@ pub async fn get_reverse(
     Ok(GetWorkflowExecutionHistoryReverseResponse { history, next_page_token })
 }
 
-fn page_size(frontend: &Frontend, asked: i32) -> i32 {
-    let max = frontend.config.frontend.history_page_max;
+fn page_size(frontend: &Frontend, namespace: &crate::frontend::Namespace, asked: i32) -> i32 {
+    let max = frontend.settings(namespace).frontend.history_page_max;
     if asked <= 0 {
         max
     } else {

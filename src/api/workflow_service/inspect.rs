@@ -29,7 +29,7 @@ pub async fn pending(
     call: Call<service::DescribeWorkflowExecutionRequest>,
 ) -> Result<Pending, ApiError> {
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
-    let execution = validate::execution(call.message.execution.as_ref())?;
+    let execution = validate::execution(call.message.execution.as_ref(), &frontend.settings(&namespace).limits)?;
     let read = GetPending {
         namespace_id: namespace.id.clone(),
         workflow_id: execution.workflow_id.clone(),

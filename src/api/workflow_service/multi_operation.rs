@@ -53,7 +53,7 @@ pub async fn execute(
         start,
         update,
         stage,
-        end: update::WaitEnd::of(frontend, &call),
+        end: update::WaitEnd::of(frontend, &namespace, &call),
         deadline: call.until(CALL_TIMEOUT),
     };
     let mut tries = 1;
@@ -93,8 +93,12 @@ fn prepare_start(
 ) -> Result<(), Reject> {
     check_namespace(&start.namespace, name)?;
     super::nexus_task::shorten_own_callbacks(frontend, &mut start.completion_callbacks);
-    validate::start(start, &frontend.config.limits, &frontend.config.callbacks, frontend.router.directory.format())?;
-    search_attributes::prepare(&mut start.search_attributes, &namespace_metadata(namespace))?;
+    validate::start(start, &frontend.settings(namespace), frontend.router.directory.format())?;
+    search_attributes::prepare(
+        &mut start.search_attributes,
+        &namespace_metadata(namespace),
+        &frontend.settings(namespace),
+    )?;
     if !start.cron_schedule.is_empty() {
         return Err(Reject::invalid_argument("CronSchedule is not allowed."));
     }
@@ -114,9 +118,9 @@ fn prepare_update(
     update: &mut UpdateWorkflowExecutionRequest,
 ) -> Result<Stage, Reject> {
     check_namespace(&update.namespace, name)?;
-    let stage = update::prepare(update, &frontend.config.limits)?;
+    let stage = update::prepare(update, &frontend.live.of(name).limits)?;
     update::check_callbacks(frontend, update)?;
-    let execution = validate::execution(update.workflow_execution.as_ref())?;
+    let execution = validate::execution(update.workflow_execution.as_ref(), &frontend.live.of(name).limits)?;
     if execution.workflow_id != start.workflow_id {
         return Err(Reject::invalid_argument("WorkflowId is not consistent with previous operation(s)."));
     }

@@ -30,7 +30,7 @@ pub async fn register(
     require_name(&request.namespace)?;
     frontend.authorize(&call, &request.namespace)?;
     let retention = request.workflow_execution_retention_period.as_ref();
-    validate::namespace::retention(retention, &frontend.config.limits)?;
+    validate::namespace::retention(retention, &frontend.live.cluster().limits)?;
     if request.is_global_namespace {
         return Err(Reject::invalid_argument("Cannot register global namespace when not enabled").into());
     }
@@ -40,8 +40,10 @@ pub async fn register(
         return Err(Reject::invalid_argument(format!("Invalid cluster name: {other}")).into());
     }
     let deadline = call.until(CALL_TIMEOUT);
+    let name = request.namespace.clone();
     let op = RegisterNamespace { request: Some(call.message) };
     frontend.propose_to_system(OpKind::RegisterNamespace(op), deadline).await?;
+    frontend.await_limits_of(&name, deadline).await;
     Ok(RegisterNamespaceResponse {})
 }
 
@@ -74,7 +76,7 @@ fn state_of(namespace: &state::Namespace) -> NamespaceState {
 
 /// Describes a namespace with its capabilities, from which workers choose the features they use.
 fn describe_fully(frontend: &Frontend, namespace: &state::Namespace) -> DescribeNamespaceResponse {
-    let config = &frontend.config;
+    let config = frontend.settings(namespace);
     let has_nexus = frontend.has(Rule::Nexus);
     let has_activities = frontend.has(Rule::StandaloneActivities);
     let mut response = reads::namespaces::describe(namespace, &config.cluster_name);
@@ -103,7 +105,7 @@ fn describe_fully(frontend: &Frontend, namespace: &state::Namespace) -> Describe
     info.limits = Some(namespace_info::Limits {
         blob_size_limit_error: size(config.limits.blob_bytes),
         memo_size_limit_error: size(config.limits.memo_bytes),
-        workflow_task_completion_size_limit_error: size(config.limits.completion_bytes()),
+        workflow_task_completion_size_limit_error: size(frontend.config.limits.completion_bytes()),
     });
     response
 }
@@ -117,7 +119,7 @@ pub async fn update(
     frontend.authorize(&call, &name)?;
     let found = frontend.namespaces.by_name(&name).await.map_err(|error| namespace_error(error, &name))?;
     if let Some(retention) = call.message.config.as_ref().and_then(|c| c.workflow_execution_retention_ttl.as_ref()) {
-        validate::namespace::retention(Some(retention), &frontend.config.limits)?;
+        validate::namespace::retention(Some(retention), &frontend.live.cluster().limits)?;
     }
     if let Some(replication) = &call.message.replication_config {
         validate::namespace::replication(replication, state_of(&found), &frontend.config.cluster_name)?;

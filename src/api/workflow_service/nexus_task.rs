@@ -35,7 +35,7 @@ pub async fn poll(
     mut call: Call<service::PollNexusTaskQueueRequest>,
 ) -> Result<service::PollNexusTaskQueueResponse, ApiError> {
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
-    let times = Times::of(&call, frontend.config.frontend.poll_timeout)?;
+    let times = Times::of(&call, frontend.settings(&namespace).frontend.poll_timeout)?;
     super::worker::record(frontend, &namespace.id, std::mem::take(&mut call.message.worker_heartbeat))?;
     validate::length("Identity", &call.message.identity)?;
     validate::task_queue(&mut call.message.task_queue)?;

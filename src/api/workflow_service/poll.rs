@@ -12,19 +12,22 @@ use std::ops::Range;
 use std::time::Duration;
 
 use everstep_auth::Grant;
-use everstep_base::telemetry::tasks::{polled, Poll};
+use everstep_base::telemetry::tasks::{self, Poll};
 use everstep_base::telemetry::traces;
 use everstep_cluster::Target;
 use everstep_matching::{PollRequest, PollResult, Started, UndeliveredTask, UnstartedTask};
+use prost_types::Timestamp;
 use proto::temporal::api::enums::v1::TaskQueueKind;
 use proto::temporal::api::taskqueue::v1::{PollerScalingDecision, TaskQueue};
 use proto::temporal::api::workflowservice::v1::{
     PollActivityTaskQueueRequest, PollActivityTaskQueueResponse, PollWorkflowTaskQueueRequest,
     PollWorkflowTaskQueueResponse,
 };
+use statemachine::deployment::version::task_queue_of;
 use statemachine::op::op::Kind;
 use statemachine::op::{answer, Op, Poller, StartTask, TaskRef};
 use statemachine::reject::code;
+use statemachine::time::nanos_of_timestamp;
 use statemachine::{QueueKey, Reject, TaskType};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -58,7 +61,7 @@ pub async fn workflow_task_queue(
     mut call: Call<PollWorkflowTaskQueueRequest>,
 ) -> Result<PollWorkflowTaskQueueResponse, ApiError> {
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
-    let times = Times::of(&call, frontend.config.frontend.poll_timeout)?;
+    let times = Times::of(&call, frontend.settings(&namespace).frontend.poll_timeout)?;
     validate::length("Identity", &call.message.identity)?;
     validate::task_queue(&mut call.message.task_queue)?;
     validate::no_session(call.message.session_options.as_ref())?;
@@ -91,7 +94,7 @@ pub async fn activity_task_queue(
     mut call: Call<PollActivityTaskQueueRequest>,
 ) -> Result<PollActivityTaskQueueResponse, ApiError> {
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
-    let times = Times::of(&call, frontend.config.frontend.poll_timeout)?;
+    let times = Times::of(&call, frontend.settings(&namespace).frontend.poll_timeout)?;
     validate::length("Identity", &call.message.identity)?;
     validate::task_queue(&mut call.message.task_queue)?;
     validate::no_session(call.message.session_options.as_ref())?;
@@ -146,6 +149,11 @@ pub(super) trait Answer: Default {
         deadline: Instant,
     ) -> Result<Option<Self>, ApiError>;
 
+    /// Returns when the task was scheduled and started, if it is stored.
+    fn times(&self) -> Option<[Timestamp; 2]> {
+        None
+    }
+
     /// Adds the poller scaling decision and the backlog count hint to the response.
     fn advise(&mut self, decision: Option<PollerScalingDecision>, backlog: u32);
 }
@@ -153,6 +161,10 @@ pub(super) trait Answer: Default {
 impl Answer for PollWorkflowTaskQueueResponse {
     const TASK_TYPE: TaskType = TaskType::Workflow;
     const LONG_POLL: LongPoll = LongPoll::WorkflowTasks;
+
+    fn times(&self) -> Option<[Timestamp; 2]> {
+        self.query.is_none().then_some([self.scheduled_time?, self.started_time?])
+    }
 
     async fn of_started(frontend: &Frontend, started: Started, deadline: Instant) -> Result<Option<Self>, ApiError> {
         let Some(task) = started.answer.workflow_task else { return Ok(None) };
@@ -182,6 +194,10 @@ impl Answer for PollWorkflowTaskQueueResponse {
 impl Answer for PollActivityTaskQueueResponse {
     const TASK_TYPE: TaskType = TaskType::Activity;
     const LONG_POLL: LongPoll = LongPoll::ActivityTasks;
+
+    fn times(&self) -> Option<[Timestamp; 2]> {
+        Some([self.current_attempt_scheduled_time?, self.started_time?])
+    }
 
     async fn of_started(frontend: &Frontend, started: Started, _: Instant) -> Result<Option<Self>, ApiError> {
         match started.answer.activity_task {
@@ -225,6 +241,8 @@ pub(super) async fn wait<T: Answer>(
         return Ok(empty(frontend, begun).await);
     }
     direct_to_version(frontend, &mut request).await?;
+    let name = if request.sticky { tasks::STICKY } else { task_queue_of(&request.queue.name) };
+    let measured = tasks::Queue { namespace: name_of(namespace), name, task_type: T::TASK_TYPE };
     loop {
         let (more_pollers, backlog);
         let mut result = traces::step("wait for a task", Vec::new, frontend.matching.poll(request.clone())).await?;
@@ -236,7 +254,7 @@ pub(super) async fn wait<T: Answer>(
         }
         let answered = match result {
             PollResult::Empty => {
-                polled(name_of(namespace), T::TASK_TYPE, Poll::Empty, begun.elapsed());
+                measured.polled(Poll::Empty, begun.elapsed());
                 return Ok(empty(frontend, begun).await);
             }
             PollResult::Started(started) => {
@@ -250,7 +268,10 @@ pub(super) async fn wait<T: Answer>(
         };
         if let Some(mut answer) = settle(answered, times.poll).await? {
             answer.advise(scaling(begun.elapsed(), more_pollers), backlog);
-            polled(name_of(namespace), T::TASK_TYPE, Poll::Task, begun.elapsed());
+            if let Some([scheduled, started]) = answer.times() {
+                measured.started(nanos_of_timestamp(&started).saturating_sub(nanos_of_timestamp(&scheduled)));
+            }
+            measured.polled(Poll::Task, begun.elapsed());
             return Ok(answer);
         }
     }

@@ -40,11 +40,12 @@ pub async fn query(
     mut call: Call<QueryWorkflowRequest>,
 ) -> Result<QueryWorkflowResponse, ApiError> {
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
-    let execution = validate::execution(call.message.execution.as_ref())?.clone();
+    let execution =
+        validate::execution(call.message.execution.as_ref(), &frontend.settings(&namespace).limits)?.clone();
     let query = call.message.query.take();
     let query = query.ok_or_else(|| Reject::invalid_argument("WorkflowQuery is not set on request."))?;
     validate::required("QueryType", &query.query_type)?;
-    validate::blob(query.query_args.as_ref(), &frontend.config.limits)?;
+    validate::blob(query.query_args.as_ref(), &frontend.settings(&namespace).limits)?;
     let condition = call.message.query_reject_condition();
     let deadline = call.until(CALL_TIMEOUT);
     let _waiting = frontend.quotas.enter(&namespace, LongPoll::Query)?;
@@ -236,14 +237,14 @@ pub async fn completed(
         frontend.tokens()?.open(TokenKind::Query, &namespace.id, &token).map_err(bad_task_token);
     let asked = opened?;
     let mut answer = call.message;
-    if validate::blob_is_too_big(answer.query_result.as_ref(), &frontend.config.limits) {
+    if validate::blob_is_too_big(answer.query_result.as_ref(), &frontend.settings(&namespace).limits) {
         answer = QueryAnswer {
             completed_type: QueryResultType::Failed as i32,
             error_message: "Blob data size exceeds limit.".into(),
             ..Default::default()
         };
     }
-    if let Some(short) = validate::shortened_failure(answer.failure.as_ref(), &frontend.config.limits) {
+    if let Some(short) = validate::shortened_failure(answer.failure.as_ref(), &frontend.settings(&namespace).limits) {
         answer.failure = Some(short);
     }
     if !frontend.matching.complete_query(asked.asking_node, asked.id, answer).await {

@@ -21,11 +21,13 @@ pub async fn reset(
 ) -> Result<ResetWorkflowExecutionResponse, ApiError> {
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
     let request = &call.message;
-    let workflow_id = validate::execution(request.workflow_execution.as_ref())?.workflow_id.clone();
+    let workflow_id = validate::execution(request.workflow_execution.as_ref(), &frontend.settings(&namespace).limits)?
+        .workflow_id
+        .clone();
     // Unlike most RPCs, a reset requires the client to send a request id.
     validate::required("RequestId", &request.request_id)?;
     validate::length("Identity", &request.identity)?;
-    check_operations(&request.post_reset_operations, &frontend.config.limits)?;
+    check_operations(&request.post_reset_operations, &frontend.settings(&namespace).limits)?;
     let deadline = call.until(CALL_TIMEOUT);
     let latest_run_id = call.extensions.get().map(|LatestRun(id)| id.clone()).unwrap_or_default();
     let op =

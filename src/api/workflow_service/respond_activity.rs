@@ -168,7 +168,9 @@ fn named(
     if standalone {
         frontend.require("standalone activities", Rule::StandaloneActivities)?;
     }
-    validate::length("WorkflowId", workflow_id)?;
+    if !workflow_id.is_empty() {
+        validate::workflow_id(workflow_id, &frontend.settings(namespace).limits)?;
+    }
     validate::required("ActivityId", activity_id)?;
     if !run_id.is_empty() && tables::id_bytes(run_id).is_none() {
         return Err(Reject::invalid_argument("RunId is not valid UUID.").into());

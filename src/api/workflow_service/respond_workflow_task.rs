@@ -47,7 +47,7 @@ pub async fn completed(
         completion_pages::keep(frontend, &token, call.message.page_number, call.message.commands)?;
         return Ok(RespondWorkflowTaskCompletedResponse::default());
     }
-    let results = query_results(std::mem::take(&mut call.message.query_results), &frontend.config.limits);
+    let results = query_results(std::mem::take(&mut call.message.query_results), &frontend.settings(&namespace).limits);
     let joined = match call.message.page_number {
         0 => Some(Default::default()),
         _ => Box::pin(completion_pages::join(frontend, token, &mut call.message)).await?,
@@ -313,7 +313,7 @@ pub async fn failed(
         count_too_large();
     }
     let failure = call.message.failure.as_ref();
-    if let Some(short) = validate::shortened_failure(failure, &frontend.config.limits) {
+    if let Some(short) = validate::shortened_failure(failure, &frontend.settings(&namespace).limits) {
         call.message.failure = Some(short);
     }
     let deadline = call.until(CALL_TIMEOUT);

@@ -45,8 +45,8 @@ pub async fn create(
     validate::required("RequestId", &request.request_id)?;
     let metadata = namespace_metadata(&namespace);
     check_definition(frontend, &mut request.schedule, &metadata)?;
-    search_attributes::prepare(&mut request.search_attributes, &metadata)?;
-    validate::schedule::own_memo(request.memo.as_ref(), &mut request.schedule, &frontend.config.limits)?;
+    search_attributes::prepare(&mut request.search_attributes, &metadata, &frontend.settings(&namespace))?;
+    validate::schedule::own_memo(request.memo.as_ref(), &mut request.schedule, &frontend.settings(&namespace).limits)?;
     if request.initial_patch.is_some() {
         validate::schedule::patch(request.initial_patch.as_ref())?;
     }
@@ -71,8 +71,12 @@ pub async fn check_imported(
 ) -> Result<(), ApiError> {
     let (described, metadata) = (put.described.get_or_insert_default(), namespace_metadata(namespace));
     check_definition(frontend, &mut described.schedule, &metadata)?;
-    search_attributes::prepare(&mut described.search_attributes, &metadata)?;
-    validate::schedule::own_memo(described.memo.as_ref(), &mut described.schedule, &frontend.config.limits)?;
+    search_attributes::prepare(&mut described.search_attributes, &metadata, &frontend.settings(namespace))?;
+    validate::schedule::own_memo(
+        described.memo.as_ref(),
+        &mut described.schedule,
+        &frontend.settings(namespace).limits,
+    )?;
     check_zone(frontend, namespace, &put.schedule_id, described.schedule.as_ref(), deadline).await
 }
 
@@ -81,9 +85,11 @@ fn check_definition(
     schedule: &mut Option<Schedule>,
     metadata: &NamespaceMetadata,
 ) -> Result<(), ApiError> {
-    validate::schedule::definition(schedule, &frontend.config.limits, frontend.router.directory.format())?;
+    let config = frontend.live.of(&metadata.name);
+    validate::schedule::definition(schedule, &config.limits, frontend.router.directory.format())?;
     let workflow = schedule.as_mut().and_then(validate::schedule::started_workflow);
-    Ok(workflow.map_or(Ok(()), |workflow| search_attributes::prepare(&mut workflow.search_attributes, metadata))?)
+    Ok(workflow
+        .map_or(Ok(()), |workflow| search_attributes::prepare(&mut workflow.search_attributes, metadata, &config))?)
 }
 
 /// Refuses a schedule whose time zone its shard does not know. A shard never forgets a zone, so the result still holds
@@ -134,12 +140,12 @@ pub async fn update(
     let metadata = namespace_metadata(&namespace);
     check_definition(frontend, &mut request.schedule, &metadata)?;
     if request.search_attributes.is_some() {
-        search_attributes::prepare(&mut request.search_attributes, &metadata)?;
+        search_attributes::prepare(&mut request.search_attributes, &metadata, &frontend.settings(&namespace))?;
         // An empty map removes all search attributes, while an absent map keeps them. `prepare` turns an empty map into
         // `None`, so restore it.
         request.search_attributes.get_or_insert_with(SearchAttributes::default);
     }
-    validate::schedule::own_memo(request.memo.as_ref(), &mut request.schedule, &frontend.config.limits)?;
+    validate::schedule::own_memo(request.memo.as_ref(), &mut request.schedule, &frontend.settings(&namespace).limits)?;
     let (schedule_id, deadline) = (request.schedule_id.clone(), call.until(CALL_TIMEOUT));
     check_zone(frontend, &namespace, &schedule_id, call.message.schedule.as_ref(), deadline).await?;
     let op = op::Kind::Update(Update { namespace: Some(metadata), request: Some(call.message) });

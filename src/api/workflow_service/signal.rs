@@ -17,9 +17,11 @@ pub async fn signal(
     mut call: Call<SignalWorkflowExecutionRequest>,
 ) -> Result<SignalWorkflowExecutionResponse, ApiError> {
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
-    let limits = &frontend.config.limits;
+    let limits = &frontend.settings(&namespace).limits;
     let request = &mut call.message;
-    let workflow_id = validate::execution(request.workflow_execution.as_ref())?.workflow_id.clone();
+    let workflow_id = validate::execution(request.workflow_execution.as_ref(), &frontend.settings(&namespace).limits)?
+        .workflow_id
+        .clone();
     validate::required("SignalName", &request.signal_name)?;
     validate::request_id(&mut request.request_id)?;
     validate::length("Identity", &request.identity)?;
@@ -28,7 +30,7 @@ pub async fn signal(
     validate::blob(request.header.as_ref(), limits)?;
     let deadline = call.until(CALL_TIMEOUT);
     let request_id = call.message.request_id.clone();
-    let has_links = frontend.config.features.signal_request_ids && !call.message.links.is_empty();
+    let has_links = frontend.settings(&namespace).features.signal_request_ids && !call.message.links.is_empty();
     let run_id = call.message.workflow_execution.as_ref().map(|named| named.run_id.clone()).unwrap_or_default();
     let op = SignalWorkflow { namespace: Some(namespace_metadata(&namespace)), request: Some(call.message) };
     let done = frontend.propose(&namespace.id, &workflow_id, Kind::SignalWorkflow(op), deadline).await?;

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use everstep_base::config::Limits;
+use everstep_base::config::{Config, Limits};
 use everstep_base::token::TokenKind;
 use everstep_cluster::{Consistency, Target};
 use everstep_reads as reads;
@@ -23,8 +23,7 @@ use statemachine::op::op::Kind;
 use statemachine::op::{answer, NamespaceMetadata};
 use statemachine::standalone::options::{check_mask, has_path};
 use statemachine::standalone::start::scheduled;
-use statemachine::tables;
-use statemachine::{QueueKey, Reject, Rule, TaskType};
+use statemachine::{tables, QueueKey, Reject, Rule, TaskType};
 use tokio::time::Instant;
 
 use super::visibility::{count_matches, executions, list_page};
@@ -90,7 +89,7 @@ pub async fn start(
     let _admitted = frontend.admission.admit(&namespace.id, Instant::now())?;
     require_registered(&namespace)?;
     let metadata = namespace_metadata(&namespace);
-    check_start(&mut call.message, &frontend.config.limits, &metadata)?;
+    check_start(&mut call.message, &frontend.settings(&namespace), &metadata)?;
     if !call.message.completion_callbacks.is_empty()
         || call.message.on_conflict_options.is_some_and(|o| o.attach_request_id || o.attach_links)
     {
@@ -99,7 +98,7 @@ pub async fn start(
         validate::callbacks(&mut call.message.completion_callbacks, &frontend.config.callbacks.allowed_addresses)?;
         validate::links(
             call.message.completion_callbacks.iter().flat_map(|callback| &callback.links),
-            &frontend.config.limits,
+            &frontend.settings(&namespace).limits,
         )?;
     }
     if call.message.request_eager_execution {
@@ -129,10 +128,11 @@ pub async fn start(
 
 pub fn check_start(
     request: &mut service::StartActivityExecutionRequest,
-    limits: &Limits,
+    config: &Config,
     metadata: &NamespaceMetadata,
 ) -> Result<(), Reject> {
-    scheduled(request).map_err(Reject::invalid_argument)?;
+    let limits = &config.limits;
+    scheduled(request, &config.core_limits()).map_err(Reject::invalid_argument)?;
     validate::start_task_queue(&mut request.task_queue)?;
     check_request_id(&mut request.request_id)?;
     length("identity", &request.identity)?;
@@ -145,7 +145,7 @@ pub fn check_start(
     // Store the search attributes as sent, because DescribeActivityExecution returns them that way. Only attributes
     // without a value are dropped.
     let mut checked = request.search_attributes.clone();
-    search_attributes::prepare(&mut checked, metadata)?;
+    search_attributes::prepare(&mut checked, metadata, config)?;
     let kept = checked.unwrap_or_default().indexed_fields;
     if let Some(sent) = &mut request.search_attributes {
         sent.indexed_fields.retain(|name, _| kept.contains_key(name));
@@ -229,7 +229,7 @@ pub(super) async fn wait<R: Read, M>(
     read: impl Fn(String) -> R,
     step: impl Fn(R::Output) -> Result<Step<R::Output>, ApiError>,
 ) -> Result<Option<R::Output>, ApiError> {
-    let timeout = frontend.config.frontend.history_poll_timeout;
+    let timeout = frontend.settings(namespace).frontend.history_poll_timeout;
     let end = Instant::now() + call.remaining().map_or(timeout, |left| left.saturating_sub(TIME_BUFFER).min(timeout));
     let run_id =
         match step(frontend.read(&namespace.id, activity_id, read(run_id.into()), call.until(CALL_TIMEOUT)).await?)? {
@@ -290,7 +290,7 @@ pub async fn request_cancel(
     ids(&request.activity_id, &request.run_id)?;
     check_request_id(&mut request.request_id)?;
     length("identity", &request.identity)?;
-    reason(&request.reason, &frontend.config.limits)?;
+    reason(&request.reason, &frontend.settings(&namespace).limits)?;
     let (activity_id, deadline) = (call.message.activity_id.clone(), call.until(CALL_TIMEOUT));
     let cancel = RequestCancel { namespace: Some(namespace_metadata(&namespace)), request: Some(call.message) };
     propose(frontend, &namespace, &activity_id, op::Kind::RequestCancel(cancel), deadline).await?;
@@ -306,7 +306,7 @@ pub async fn terminate(
     ids(&request.activity_id, &request.run_id)?;
     check_request_id(&mut request.request_id)?;
     length("identity", &request.identity)?;
-    reason(&request.reason, &frontend.config.limits)?;
+    reason(&request.reason, &frontend.settings(&namespace).limits)?;
     let (activity_id, deadline) = (call.message.activity_id.clone(), call.until(CALL_TIMEOUT));
     let terminate = Terminate { namespace: Some(namespace_metadata(&namespace)), request: Some(call.message) };
     propose(frontend, &namespace, &activity_id, op::Kind::Terminate(terminate), deadline).await?;
@@ -382,7 +382,7 @@ pub async fn pause(
     let namespace = namespace_of(frontend, &call, &call.message.namespace).await?;
     let request = &mut call.message;
     check_command(&request.activity_id, &request.run_id, &request.identity, &mut request.request_id)?;
-    reason(&request.reason, &frontend.config.limits)?;
+    reason(&request.reason, &frontend.settings(&namespace).limits)?;
     let (activity_id, deadline) = (call.message.activity_id.clone(), call.until(CALL_TIMEOUT));
     let pause = Pause { namespace: Some(namespace_metadata(&namespace)), request: Some(call.message) };
     propose(frontend, &namespace, &activity_id, op::Kind::Pause(pause), deadline).await?;
@@ -408,7 +408,7 @@ pub async fn unpause(
     let namespace = namespace_of(frontend, &call, &call.message.namespace).await?;
     let request = &mut call.message;
     check_command(&request.activity_id, &request.run_id, &request.identity, &mut request.request_id)?;
-    reason(&request.reason, &frontend.config.limits)?;
+    reason(&request.reason, &frontend.settings(&namespace).limits)?;
     validate::timeout("Jitter", &mut request.jitter)?;
     let (activity_id, deadline) = (call.message.activity_id.clone(), call.until(CALL_TIMEOUT));
     let unpause = Unpause { namespace: Some(namespace_metadata(&namespace)), request: Some(call.message) };

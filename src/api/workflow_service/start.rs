@@ -26,15 +26,10 @@ pub async fn start(
     require_registered(&namespace)?;
     require_room(frontend, &namespace).await?;
     super::nexus_task::shorten_own_callbacks(frontend, &mut call.message.completion_callbacks);
-    validate::start(
-        &mut call.message,
-        &frontend.config.limits,
-        &frontend.config.callbacks,
-        frontend.router.directory.format(),
-    )?;
+    validate::start(&mut call.message, &frontend.settings(&namespace), frontend.router.directory.format())?;
     let metadata = namespace_metadata(&namespace);
-    search_attributes::prepare(&mut call.message.search_attributes, &metadata)?;
-    call.message.request_eager_execution &= frontend.config.features.eager_workflow_start;
+    search_attributes::prepare(&mut call.message.search_attributes, &metadata, &frontend.settings(&namespace))?;
+    call.message.request_eager_execution &= frontend.settings(&namespace).features.eager_workflow_start;
     let deadline = call.until(CALL_TIMEOUT);
     let workflow_id = call.message.workflow_id.clone();
     let op = StartWorkflow { namespace: Some(metadata), request: Some(call.message) };
@@ -80,8 +75,12 @@ pub(super) fn check_signal_with_start(
     namespace: &state::Namespace,
     request: &mut SignalWithStartWorkflowExecutionRequest,
 ) -> Result<(), Reject> {
-    validate::signal_with_start(request, &frontend.config.limits, frontend.router.directory.format())?;
-    search_attributes::prepare(&mut request.search_attributes, &namespace_metadata(namespace))
+    validate::signal_with_start(request, &frontend.settings(namespace), frontend.router.directory.format())?;
+    search_attributes::prepare(
+        &mut request.search_attributes,
+        &namespace_metadata(namespace),
+        &frontend.settings(namespace),
+    )
 }
 
 /// `sent_since` is 0 for a client's request, and for a workflow's the time from which it may have been sent before.
@@ -97,7 +96,7 @@ pub(super) async fn signal_with_start_in(
     require_room(frontend, namespace).await?;
     check_signal_with_start(frontend, namespace, &mut request)?;
     let workflow_id = request.workflow_id.clone();
-    let linked = (frontend.config.features.signal_request_ids && !request.links.is_empty())
+    let linked = (frontend.settings(namespace).features.signal_request_ids && !request.links.is_empty())
         .then(|| (request.namespace.clone(), request.request_id.clone()));
     let op = SignalWithStart { namespace: Some(namespace_metadata(namespace)), request: Some(request), sent_since };
     let done = frontend.propose(&namespace.id, &workflow_id, Kind::SignalWithStart(op), deadline).await?;

@@ -23,7 +23,7 @@ pub async fn system_info(
         encoded_failure_attributes: true,
         supports_schedules: true,
         upsert_memo: true,
-        eager_workflow_start: frontend.config.features.eager_workflow_start,
+        eager_workflow_start: frontend.live.cluster().features.eager_workflow_start,
         // Without this, SDKs leave their build id out of the workflow tasks that they complete. It does not depend on
         // the format, because SDKs ask once, possibly before this node knows the cluster.
         build_id_based_versioning: true,

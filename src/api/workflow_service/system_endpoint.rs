@@ -81,7 +81,7 @@ fn read(
     };
     budget::limit_weight(
         Shape::of_request(OPERATION).map_or(0, |shape| shape.weigh(&encoded)),
-        frontend.config.core_limits().entry_steps / 30,
+        frontend.live.entry_steps() / 30,
     )?;
     match Request::decode(encoded).map_err(undecodable)? {
         Request { namespace, .. } if !namespace.is_empty() && namespace != own => {
@@ -122,7 +122,7 @@ impl SystemHandler for Frontend {
             let request = read(self, &namespace, [&sent.service, &sent.operation], sent.payload.as_ref())?;
             let request = Request {
                 request_id: sent.request_id,
-                links: links::for_event(&sent.links, &self.config.limits),
+                links: links::for_event(&sent.links, &self.settings(&namespace).limits),
                 ..request
             };
             start::signal_with_start_in(self, &namespace, request, scheduled - CLOCK_MARGIN, deadline).await

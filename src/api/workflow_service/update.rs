@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 use crate::call::Call;
 use crate::errors::ApiError;
-use crate::frontend::{namespace_metadata, Done, Frontend, CALL_TIMEOUT};
+use crate::frontend::{namespace_metadata, Done, Frontend, Namespace, CALL_TIMEOUT};
 use crate::quotas::LongPoll;
 use crate::validate;
 
@@ -30,11 +30,14 @@ pub async fn update(
 ) -> Result<UpdateWorkflowExecutionResponse, ApiError> {
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
     let _waiting = frontend.quotas.enter(&namespace, LongPoll::Update)?;
-    let stage = prepare(&mut call.message, &frontend.config.limits)?;
+    let stage = prepare(&mut call.message, &frontend.settings(&namespace).limits)?;
     let is_linked = check_callbacks(frontend, &mut call.message)?;
     let request_id = call.message.request.as_ref().map(|update| update.request_id.clone()).unwrap_or_default();
-    let workflow_id = validate::execution(call.message.workflow_execution.as_ref())?.workflow_id.clone();
-    let end = WaitEnd::of(frontend, &call);
+    let workflow_id =
+        validate::execution(call.message.workflow_execution.as_ref(), &frontend.settings(&namespace).limits)?
+            .workflow_id
+            .clone();
+    let end = WaitEnd::of(frontend, &namespace, &call);
     let deadline = call.until(CALL_TIMEOUT);
     let op = AdmitUpdate { namespace: Some(namespace_metadata(&namespace)), request: Some(call.message) };
     let done = frontend.propose(&namespace.id, &workflow_id, Kind::AdmitUpdate(op), deadline).await?;
@@ -63,13 +66,13 @@ pub async fn poll(
     if execution.workflow_id.is_empty() {
         return Err(Reject::invalid_argument("Can't load workflow execution.  WorkflowId not set.").into());
     }
-    validate::execution(Some(&execution))?;
+    validate::execution(Some(&execution), &frontend.settings(&namespace).limits)?;
     let stage = stage_of(call.message.wait_policy.as_ref());
     let wanted = UpdateWait {
         namespace_id: &namespace.id,
         workflow_id: &execution.workflow_id,
         stage,
-        end: WaitEnd::of(frontend, &call),
+        end: WaitEnd::of(frontend, &namespace, &call),
     };
     let read = GetUpdate { is_admitted: false, ..wanted.read(&execution.run_id, &update.update_id) };
     let UpdateProgress { run_id, stage, outcome } = wait(frontend, &wanted, read, Consistency::Linearizable).await?;
@@ -99,7 +102,7 @@ pub(super) fn check_callbacks(
 
 /// Checks an update and fills in defaults. Returns the stage to wait for.
 pub fn prepare(request: &mut UpdateWorkflowExecutionRequest, limits: &Limits) -> Result<Stage, Reject> {
-    validate::execution(request.workflow_execution.as_ref())?;
+    validate::execution(request.workflow_execution.as_ref(), limits)?;
     let update = request.request.get_or_insert_default();
     let unset = |what: &str| Reject::invalid_argument(format!("{what} is not set on request."));
     let meta = update.meta.as_mut().ok_or_else(|| unset("Update meta"))?;
@@ -139,8 +142,8 @@ pub(super) struct WaitEnd {
 }
 
 impl WaitEnd {
-    pub(super) fn of<T>(frontend: &Frontend, call: &Call<T>) -> Self {
-        let server_end = Instant::now() + frontend.config.frontend.history_poll_timeout;
+    pub(super) fn of<T>(frontend: &Frontend, namespace: &Namespace, call: &Call<T>) -> Self {
+        let server_end = Instant::now() + frontend.settings(namespace).frontend.history_poll_timeout;
         let deadline = call.until(CALL_TIMEOUT);
         match call.deadline.filter(|deadline| *deadline <= server_end) {
             Some(at) => Self { at, by_client: true, deadline },

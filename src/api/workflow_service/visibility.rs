@@ -104,7 +104,7 @@ pub(super) async fn list_page(
     deadline: Instant,
 ) -> Result<(Vec<Entry>, Bytes), ApiError> {
     let after = open_token(frontend, namespace, token)?;
-    let max = frontend.config.frontend.list_page_max;
+    let max = frontend.settings(namespace).frontend.list_page_max;
     let size = if page_size <= 0 { max } else { page_size.min(max) };
     let search = requests::ListPage { scope: Some(scope(namespace, list)), size, after, filter: Some(filter) };
     let page = search_shards(frontend, namespace, search, deadline).await?;

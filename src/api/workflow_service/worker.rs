@@ -29,7 +29,8 @@ pub async fn shutdown(
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
     let ShutdownWorkerRequest { sticky_task_queue, worker_instance_key, worker_heartbeat, .. } = call.message;
     frontend.matching.record_workers(&namespace.id, worker_heartbeat.into_iter().collect());
-    let ended = if frontend.config.features.end_polls_on_shutdown { worker_instance_key.as_str() } else { "" };
+    let ended =
+        if frontend.settings(&namespace).features.end_polls_on_shutdown { worker_instance_key.as_str() } else { "" };
     frontend.matching.shutdown_worker(&namespace.id, &sticky_task_queue, ended).await;
     Ok(ShutdownWorkerResponse {})
 }
@@ -48,7 +49,7 @@ pub(super) fn record(
     namespace_id: &str,
     heartbeats: Vec<WorkerHeartbeat>,
 ) -> Result<(), ApiError> {
-    if frontend.config.features.worker_heartbeats && !heartbeats.is_empty() {
+    if frontend.live.by_id(namespace_id).features.worker_heartbeats && !heartbeats.is_empty() {
         for heartbeat in &heartbeats {
             validate::length("WorkerInstanceKey", &heartbeat.worker_instance_key)?;
         }
@@ -146,7 +147,7 @@ fn list_info(heartbeat: &WorkerHeartbeat) -> WorkerListInfo {
 }
 
 pub(super) fn has_commands(frontend: &Frontend) -> bool {
-    frontend.config.features.worker_commands && frontend.has(Rule::WorkerCommands)
+    frontend.live.cluster().features.worker_commands && frontend.has(Rule::WorkerCommands)
 }
 
 /// Returns the queue on which a worker gets commands, or an empty name if it gets none.

@@ -23,7 +23,7 @@ pub async fn update(
     let request = &call.message;
     // Temporal reports a missing execution as a missing workflow id.
     let execution = request.workflow_execution.clone().unwrap_or_default();
-    let workflow_id = validate::execution(Some(&execution))?.workflow_id.clone();
+    let workflow_id = validate::execution(Some(&execution), &frontend.settings(&namespace).limits)?.workflow_id.clone();
     validate::length("Identity", &request.identity)?;
     check(request.workflow_execution_options.as_ref(), request.update_mask.as_ref())?;
     let deadline = call.until(CALL_TIMEOUT);

@@ -6,7 +6,9 @@ use std::sync::LazyLock;
 
 use prost::Name;
 use prost_reflect::{DescriptorPool, DynamicMessage, MapKey, MessageDescriptor, MethodDescriptor, Value};
+use proto::everstep::admin::v1::SettingChange;
 use proto::Message;
+use statemachine::settings::VALUES_MAX;
 use statemachine::text::truncate;
 
 static DESCRIPTORS: LazyLock<DescriptorPool> =
@@ -87,12 +89,24 @@ fn collect(message: &DynamicMessage, found: &mut BTreeMap<String, String>) {
         if MESSAGES.contains(&field.name()) {
             let items = value.as_list().unwrap_or(std::slice::from_ref(value));
             items.iter().filter_map(Value::as_message).for_each(|inner| collect(inner, found));
+        } else if field.name() == "changes" {
+            found.extend(value.as_list().unwrap_or_default().iter().take(VALUES_MAX).filter_map(setting));
         } else if let Some(kind) = field.name().strip_suffix("_operation") {
             found.insert("operation".into(), kind.into());
         } else if let Some(text) = text(value).filter(|_| FIELDS.contains(&field.name())) {
             found.entry(field.name().to_owned()).or_insert_with(|| truncate(&text, VALUE_BYTES_MAX).into());
         }
     }
+}
+
+/// Returns the key of a changed setting, with its namespace, and its new value.
+fn setting(change: &Value) -> Option<(String, String)> {
+    let SettingChange { namespace, key, value } = change.as_message()?.transcode_to().ok()?;
+    let name = if namespace.is_empty() { format!("setting {key}") } else { format!("setting {key} of {namespace}") };
+    Some((
+        truncate(&name, VALUE_BYTES_MAX).into(),
+        truncate(value.as_deref().unwrap_or("unset"), VALUE_BYTES_MAX).into(),
+    ))
 }
 
 /// Formats a field's value for the audit log. Returns `None` for messages and bytes, which may be payloads, and for

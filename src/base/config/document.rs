@@ -6,10 +6,9 @@ use toml::Value;
 
 use super::dynamic::{self, Rule};
 use super::{
-    amount, Audit, Auth, Backup, Batches, Bootstrap, Callbacks, Config, Features, Frontend, Limits, Listen, Log, Login,
-    PeerTls, Tls, Traces, Web,
+    amount, live, Audit, Auth, Backup, Batches, Bootstrap, Callbacks, Config, Features, Frontend, Limits, Listen, Log,
+    Login, PeerTls, RaftConfig, StorageConfig, Tls, Traces, Web,
 };
-use super::{RaftConfig, StorageConfig};
 
 /// Returns every key with its doc comment, in the order of `docs/config.md`. Fields without a doc comment are nested
 /// sections, and are skipped.
@@ -27,6 +26,7 @@ pub fn texts() -> impl Iterator<Item = (&'static str, &'static str)> {
         super::Placement::TEXTS,
         StorageConfig::TEXTS,
         Limits::TEXTS,
+        super::Defaults::TEXTS,
         Frontend::TEXTS,
         Features::TEXTS,
         Callbacks::TEXTS,
@@ -61,7 +61,12 @@ pub fn page() -> String {
             None => "absent".into(),
         };
         let short = name.rsplit('.').next().expect("a split has a last part");
-        let _ = writeln!(page, "| `{short}` | {default} | {text} |");
+        let live = match live::Key::named(name).map(live::Key::scope) {
+            Some(live::Scope::Namespace) => " *Live.*",
+            Some(live::Scope::Cluster) => " *Live, for the whole cluster.*",
+            None => "",
+        };
+        let _ = writeln!(page, "| `{short}` | {default} | {text}{live} |");
     }
     page.push_str(DYNAMIC);
     for key in dynamic::KEYS {
@@ -69,7 +74,8 @@ pub fn page() -> String {
             Rule::Sets(ours) => format!("sets `{ours}`"),
             Rule::Always(value) => format!("always `{value}`"),
             Rule::Nothing(why) => format!("none: {why}"),
-            Rule::Later(part) => format!("none: Everstep has no {part}"),
+            Rule::Retries(kind) => format!("sets `defaults.{kind}_retry_…`"),
+            Rule::Unsupported(follows) | Rule::OnlyOff(follows) => format!("not supported: {follows}"),
         };
         let _ = writeln!(page, "| `{}` | {effect} |", key.name);
     }
@@ -86,7 +92,7 @@ const INTRODUCTION: &str = "# Configuration
 
 `everstep server --config everstep.toml` reads one TOML file when it starts. Every key has a default. With an unknown key or an
 invalid value the server does not start, and its error names the key. `everstep config check FILE` checks a file without starting
-a node.
+a node. The keys marked *live* can also be [changed without a restart](settings.md).
 
 * Durations: `\"250ms\"`, `\"10s\"`, `\"1h30m\"`.
 * Sizes: a number of bytes, or `\"256MiB\"` (`\"256MB\"` is 256,000,000).
@@ -124,6 +130,7 @@ const DYNAMIC: &str = "
 
 `everstep dev`, `everstep server` and `everstep server start-dev` accept Temporal's keys as `--dynamic-config-value KEY=JSON`, in
 upper or lower case. A key that is not in the table is ignored with a warning, and so is another value for a key marked *always*.
+[`everstep config import`](settings.md#temporals-dynamic-configuration-file) reads them from Temporal's file.
 
 | key | effect |
 |---|---|

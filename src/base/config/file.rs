@@ -58,7 +58,7 @@ pub(super) fn parse(text: &str) -> anyhow::Result<Config> {
 }
 
 /// Replaces Rust's type names in an error by plain words.
-fn plain(message: &str) -> String {
+pub(super) fn plain(message: &str) -> String {
     let message = message.replace('\n', " ").replace("expected a sequence", "expected a list");
     let numbers = ["u16", "u32", "u64", "usize", "i32", "i64"];
     let start = numbers.iter().find_map(|name| message.strip_suffix(name)?.strip_suffix("expected "));

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use statemachine::limits::Limits as CoreLimits;
+use statemachine::limits::{Limits as CoreLimits, WORKFLOW_ID_BYTES_MAX};
 
-use super::Features;
+use super::{Defaults, Features};
 
 /// The largest factor by which raised limits multiply a log entry's work and memory budget. A limit of 0 (unlimited)
 /// gives this factor.
@@ -21,6 +21,15 @@ setting::section! {
         blob_bytes: usize as "setting::amount::limit" = core().blob_bytes;
         /// Maximum size of a memo.
         memo_bytes: usize as "setting::amount::limit" = core().memo_bytes;
+        /// Maximum length of a workflow id, from 1000 to 4000. Other ids and names have at most 1000 bytes.
+        workflow_id_bytes: usize as "setting::amount"
+            = core().workflow_id_bytes, min core().workflow_id_bytes, max WORKFLOW_ID_BYTES_MAX;
+        /// Maximum number of search attributes in one request or command.
+        search_attributes: usize as "setting::amount" = core().search_attributes, min 1, max 1000;
+        /// Maximum size of a search attribute's value.
+        search_attribute_value_bytes: usize as "setting::amount" = core().search_attribute_value_bytes, min 1, max 1 << 20;
+        /// Maximum total size of a run's search attributes.
+        search_attributes_total_bytes: usize as "setting::amount" = core().search_attributes_total_bytes, min 1, max 1 << 20;
         /// Maximum number of pending activities per run.
         pending_activities: i32 as "setting::amount::limit" = core().pending_activities;
         /// Maximum number of pending child workflows per run.
@@ -75,10 +84,23 @@ setting::section! {
 }
 
 impl Limits {
-    pub(super) fn for_core(&self, features: &Features) -> CoreLimits {
+    pub(super) fn for_core(&self, features: &Features, defaults: &Defaults) -> CoreLimits {
         CoreLimits {
             blob_bytes: self.blob_bytes,
             memo_bytes: self.memo_bytes,
+            workflow_id_bytes: self.workflow_id_bytes,
+            search_attributes: self.search_attributes,
+            search_attribute_value_bytes: self.search_attribute_value_bytes,
+            search_attributes_total_bytes: self.search_attributes_total_bytes,
+            workflow_task_timeout: nanos(defaults.workflow_task_timeout),
+            activity_retry_initial_interval: nanos(defaults.activity_retry_initial_interval),
+            activity_retry_backoff_coefficient: defaults.activity_retry_backoff_coefficient,
+            activity_retry_maximum_interval_factor: defaults.activity_retry_maximum_interval_factor,
+            activity_retry_maximum_attempts: defaults.activity_retry_maximum_attempts,
+            workflow_retry_initial_interval: nanos(defaults.workflow_retry_initial_interval),
+            workflow_retry_backoff_coefficient: defaults.workflow_retry_backoff_coefficient,
+            workflow_retry_maximum_interval_factor: defaults.workflow_retry_maximum_interval_factor,
+            workflow_retry_maximum_attempts: defaults.workflow_retry_maximum_attempts,
             pending_activities: self.pending_activities,
             pending_children: self.pending_children,
             pending_signals: self.pending_signals,
@@ -118,6 +140,7 @@ impl Limits {
         let count = |value: i32, default: i32| factor(value.unsigned_abs().into(), default.unsigned_abs().into());
         let factors = [
             factor(self.blob_bytes as u64, core().blob_bytes as u64),
+            factor(self.search_attributes_total_bytes as u64, core().search_attributes_total_bytes as u64),
             factor(self.buffered_bytes.unsigned_abs(), core().buffered_bytes.unsigned_abs()),
             count(self.pending_activities, core().pending_activities),
             count(self.pending_children, core().pending_children),
@@ -143,12 +166,14 @@ mod tests {
 
     #[test]
     fn defaults_equal_the_state_machines_defaults() {
-        assert_eq!(Limits::default().for_core(&Features::default()), CoreLimits::default());
+        assert_eq!(Limits::default().for_core(&Features::default(), &Defaults::default()), CoreLimits::default());
     }
 
     #[test]
     fn the_budget_grows_with_raised_limits() {
-        let steps = |limits: Limits| limits.for_core(&Features::default()).entry_steps / core().entry_steps;
+        let steps = |limits: Limits| {
+            limits.for_core(&Features::default(), &Defaults::default()).entry_steps / core().entry_steps
+        };
         assert_eq!(steps(Limits { pending_children: 10, ..Limits::default() }), 1);
         assert_eq!(steps(Limits { pending_children: 5000, ..Limits::default() }), 3);
         assert_eq!(steps(Limits { blob_bytes: 0, ..Limits::default() }), UNLIMITED_GROWTH);

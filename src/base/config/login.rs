@@ -61,6 +61,6 @@ impl Login {
         for name in OWN_PARAMETERS {
             ensure!(!self.parameters.contains_key(name), "login.parameters: `{name}` cannot be changed");
         }
-        self.check_minimums().map_err(Error::msg)
+        self.check_bounds().map_err(Error::msg)
     }
 }

@@ -1,5 +1,5 @@
-//! Settings of a node: the contents of `everstep.toml`, with defaults. They are read once at the start and never change;
-//! settings that can change while the cluster runs are stored in the system shard. `docs/config.md` is generated from here.
+//! Settings of a node: the contents of `everstep.toml`, with defaults. The file is read once at the start.
+//! Values in the system shard override the keys of `live`. `docs/config.md` is generated from here.
 //!
 //! ```text
 //! everstep.toml --load--> Config --dynamic::apply (Temporal's keys)--> Config --validate--> the node
@@ -18,12 +18,14 @@ mod audit;
 mod auth;
 mod backup;
 pub mod callbacks;
+mod defaults;
 mod deployments;
 pub mod document;
 pub mod dynamic;
 pub mod file;
 pub mod hosts;
 pub mod limits;
+pub mod live;
 pub mod location;
 mod login;
 mod nexus;
@@ -39,9 +41,11 @@ pub use audit::Audit;
 pub use auth::{Auth, Permission, Role};
 pub use backup::Backup;
 pub use callbacks::{AllowedAddress, Callbacks};
+pub use defaults::Defaults;
 pub use deployments::Deployments;
 pub use file::at_home;
 pub use limits::Limits;
+pub use live::LiveConfig;
 pub use location::Placement;
 pub use login::Login;
 pub use nexus::Nexus;
@@ -99,6 +103,7 @@ setting::section! {
         placement: Placement = Placement::default();
         storage: StorageConfig = StorageConfig::default();
         limits: Limits = Limits::default();
+        defaults: Defaults = Defaults::default();
         frontend: Frontend = Frontend::default();
         features: Features = Features::default();
         callbacks: Callbacks = Callbacks::default();
@@ -186,7 +191,7 @@ impl Config {
     /// Returns the limits that the state machine enforces. They travel in each proposal, so that all replicas apply it
     /// with the same limits.
     pub fn core_limits(&self) -> statemachine::limits::Limits {
-        self.limits.for_core(&self.features)
+        self.limits.for_core(&self.features, &self.defaults)
     }
 }
 

@@ -48,7 +48,7 @@ impl RaftConfig {
 
     /// Refuses values that cannot work. The error names the key.
     pub fn check(&self) -> Result<(), String> {
-        self.check_minimums()?;
+        self.check_bounds()?;
         if self.round_trip > ROUND_TRIP_MAX {
             return Err("raft.round_trip: must be at most 500ms; use a standby cluster for a longer distance".into());
         }

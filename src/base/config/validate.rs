@@ -12,7 +12,7 @@ pub(super) fn check(config: &Config) -> anyhow::Result<()> {
     // Every RPC between nodes carries the cluster id in a header.
     let printable = !config.cluster_id.contains(char::is_control);
     ensure!(printable, "cluster_id: must be printable, not {:?}", config.cluster_id);
-    config.check_minimums().map_err(Error::msg)?;
+    config.check_bounds().map_err(Error::msg)?;
     ensure!(!config.data_dir.as_os_str().is_empty(), "data_dir: must not be empty");
     let shards = config.data_shards;
     ensure!((1..=1024).contains(&shards), "data_shards: must be between 1 and 1024, not {shards}");
@@ -31,20 +31,21 @@ pub(super) fn check(config: &Config) -> anyhow::Result<()> {
     config.web.check()?;
     config.raft.check().map_err(Error::msg)?;
     let sections = [
-        config.storage.check_minimums(),
-        config.limits.check_minimums(),
-        config.frontend.check_minimums(),
-        config.features.check_minimums(),
-        config.batches.check_minimums(),
-        config.listen.check_minimums(),
-        config.tls.check_minimums(),
-        config.audit.check_minimums(),
-        config.peer_tls.check_minimums(),
-        config.bootstrap.check_minimums(),
-        config.log.check_minimums(),
-        config.backup.check_minimums(),
-        config.placement.check_minimums(),
-        config.traces.check_minimums(),
+        config.storage.check_bounds(),
+        config.limits.check_bounds(),
+        config.defaults.check_bounds(),
+        config.frontend.check_bounds(),
+        config.features.check_bounds(),
+        config.batches.check_bounds(),
+        config.listen.check_bounds(),
+        config.tls.check_bounds(),
+        config.audit.check_bounds(),
+        config.peer_tls.check_bounds(),
+        config.bootstrap.check_bounds(),
+        config.log.check_bounds(),
+        config.backup.check_bounds(),
+        config.placement.check_bounds(),
+        config.traces.check_bounds(),
     ];
     sections.into_iter().collect::<Result<(), String>>().map_err(Error::msg)?;
     check_callbacks(config)?;
@@ -112,7 +113,7 @@ fn check_callbacks(config: &Config) -> anyhow::Result<()> {
     if let Some(url) = config.nexus.callback_url.as_deref().filter(|url| !is_http(url)) {
         return Err(anyhow!("nexus.callback_url: `{url}` is not an http or https URL"));
     }
-    callbacks.check_minimums().and(config.nexus.check_minimums()).map_err(Error::msg)
+    callbacks.check_bounds().and(config.nexus.check_bounds()).map_err(Error::msg)
 }
 
 fn check_bootstrap(config: &Config) -> anyhow::Result<()> {

@@ -68,7 +68,7 @@ pub const ALL: &[Metric] = &[
     counter("service_requests", "Requests received."),
     seconds("service_latency", "Time from a request's arrival to its response, including long polls."),
     gauge("service_pending_requests", Unit::Count, "Requests in progress."),
-    counter("service_errors", "Requests that ended in an error."),
+    counter("service_errors", "Requests that failed through no fault of the caller, such as Unavailable or Internal."),
     counter("service_error_with_type", "Requests that ended in an error, by error_type."),
     counter("service_errors_invalid_argument", "Requests refused as invalid."),
     counter("service_errors_entity_not_found", "Requests for something that does not exist."),
@@ -79,10 +79,12 @@ pub const ALL: &[Metric] = &[
     counter("service_errors_unauthorized", "Requests refused for lack of permission."),
     counter("service_errors_query_failed", "Queries that failed in the worker."),
     counter("service_errors_unavailable", "Requests that found no leader in time."),
-    // Workers, tags: operation, namespace, task_type.
+    // Workers, tags: operation, namespace, taskqueue, task_type.
     counter("poll_success", "Polls that returned a task."),
     counter("poll_timeouts", "Polls that returned without a task."),
     seconds("poll_latency", "Duration of a poll."),
+    seconds("task_schedule_to_start_latency", "Time that a task has waited for the poll that got it."),
+    counter("no_poller_tasks", "Tasks added to a queue that nobody has polled for two minutes."),
     // Shards this node leads, tags: namespace, taskqueue, task_type. A queue's backlog is the sum over all nodes.
     gauge("approximate_backlog_count", Unit::Count, "Tasks waiting for a worker."),
     gauge("approximate_backlog_age_seconds", Unit::Seconds, "Age of the oldest task waiting for a worker."),
@@ -95,7 +97,7 @@ pub const ALL: &[Metric] = &[
         "Polls reserved so that a log entry can start a task for them: parked_poll, expected_poll or waiting_task.",
     ),
     total("everstep_matching_stranded_tasks_total", "Workflow tasks queued again because their node had died."),
-    // Outcomes that clients and workers report, tags: operation, namespace.
+    // Outcomes that workers report, tags: operation, namespace, taskqueue, workflowType, activityType.
     counter("activity_success", "Activities completed."),
     counter("activity_task_fail", "Failed activity attempts."),
     counter("activity_cancel", "Activities cancelled."),
@@ -115,8 +117,11 @@ pub const ALL: &[Metric] = &[
     counter("batcher_processor_requests", "Targets of batch operations that were processed."),
     counter("batcher_processor_errors", "Targets of batch operations that failed."),
     counter("activity_task_timeout", "Activity attempts that timed out."),
-    counter("start_to_close_timeout", "Activity attempts that exceeded start-to-close."),
-    counter("schedule_to_start_timeout", "Activity attempts that no worker started within schedule-to-start."),
+    counter("start_to_close_timeout", "Activity attempts and workflow tasks that exceeded start-to-close."),
+    counter(
+        "schedule_to_start_timeout",
+        "Activity attempts and workflow tasks that no worker started within schedule-to-start.",
+    ),
     counter("schedule_to_close_timeout", "Activity attempts ended because the activity exceeded schedule-to-close."),
     counter("heartbeat_timeout", "Activity attempts whose worker sent no heartbeat in time."),
     // For alerts (docs/monitoring.md). A condition counts only after it has lasted for some seconds.

@@ -42,12 +42,33 @@ fn operations() -> BTreeMap<String, &'static str> {
 
 /// Holds the namespace of a request for its metrics, once the API has found it.
 #[derive(Clone, Default)]
-struct NamespaceSlot(Arc<OnceLock<Arc<str>>>);
+struct NamespaceSlot(Arc<Slot>);
+
+#[derive(Default)]
+struct Slot {
+    meters: Option<(Arc<Meters>, &'static str)>,
+    namespace: OnceLock<Arc<str>>,
+    /// Counts the request as pending until the slot is dropped, which also happens when the client goes away.
+    meter: OnceLock<Arc<Meter>>,
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        self.meter.get().into_iter().for_each(|meter| meter.pending.decrement(1.0));
+    }
+}
 
 /// Sets the namespace label of a request. Call it only for a namespace that exists.
 pub fn name_namespace(extensions: &Extensions, namespace: &str) {
     if let Some(slot) = extensions.get::<NamespaceSlot>() {
-        slot.0.get_or_init(|| namespace.into());
+        let namespace = slot.0.namespace.get_or_init(|| namespace.into());
+        if let Some((meters, operation)) = &slot.0.meters {
+            slot.0.meter.get_or_init(|| {
+                let meter = meters.of(operation, namespace);
+                meter.pending.increment(1.0);
+                meter
+            });
+        }
     }
 }
 
@@ -69,7 +90,7 @@ impl Timed {
     }
 
     pub fn end(self, code: Code) {
-        record(self.operation, self.slot.0.get(), self.started, code);
+        record(self.operation, self.slot.0.namespace.get(), self.started, code, &HeaderMap::new());
     }
 }
 
@@ -78,12 +99,11 @@ pub struct MetricsLayer {
     meters: Arc<Meters>,
 }
 
-/// Cached metric handles for successful requests, by operation and namespace. The maps are bounded, because only
+/// Cached metric handles for successful requests, by operation and namespace. The map is bounded, because only
 /// existing operations and namespaces are added.
 #[derive(Default)]
 struct Meters {
     known: RwLock<HashMap<Called, Arc<Meter>>>,
-    pending: RwLock<HashMap<&'static str, Gauge>>,
 }
 
 /// The operation and namespace labels of a request.
@@ -92,7 +112,7 @@ type Called = (&'static str, Arc<str>);
 struct Meter {
     requests: Counter,
     latency: Histogram,
-    outcome: Option<Counter>,
+    pending: Gauge,
 }
 
 impl Meters {
@@ -107,17 +127,9 @@ impl Meters {
         let meter = Arc::new(Meter {
             requests: metrics::counter!("service_requests", labels.iter()),
             latency: metrics::histogram!("service_latency", labels.iter()),
-            outcome: tasks::outcome_counter(operation).map(|name| metrics::counter!(name, labels.iter())),
+            pending: metrics::gauge!("service_pending_requests", labels.iter()),
         });
         self.known.write().entry(key).or_insert(meter).clone()
-    }
-
-    fn pending(&self, operation: &'static str) -> Gauge {
-        if let Some(known) = self.pending.read().get(operation) {
-            return known.clone();
-        }
-        let gauge = metrics::gauge!("service_pending_requests", "operation" => operation, "service_name" => SERVICE);
-        self.pending.write().entry(operation).or_insert(gauge).clone()
     }
 }
 
@@ -158,37 +170,20 @@ where
 
     fn call(&mut self, mut request: Request<RequestBody>) -> Self::Future {
         let operation = OPERATIONS.get(request.uri().path()).copied().unwrap_or(UNKNOWN);
-        let slot = NamespaceSlot::default();
+        let slot = NamespaceSlot(Arc::new(Slot {
+            meters: Some((self.meters.clone(), operation)),
+            namespace: OnceLock::new(),
+            meter: OnceLock::new(),
+        }));
         request.extensions_mut().insert(slot.clone());
-        let pending = Pending::new(operation, self.meters.pending(operation));
-        let (meters, started) = (self.meters.clone(), Instant::now());
+        let started = Instant::now();
         let trace = CallTrace::begin(operation, request.headers());
-        Measured { pending, meters, slot, started, trace, inner: Box::pin(self.inner.call(request)) }
-    }
-}
-
-/// Counts a request as pending until dropped, which also happens when the client goes away.
-struct Pending {
-    operation: &'static str,
-    gauge: Gauge,
-}
-
-impl Pending {
-    fn new(operation: &'static str, gauge: Gauge) -> Self {
-        gauge.increment(1.0);
-        Self { operation, gauge }
-    }
-}
-
-impl Drop for Pending {
-    fn drop(&mut self) {
-        self.gauge.decrement(1.0);
+        Measured { operation, slot, started, trace, inner: Box::pin(self.inner.call(request)) }
     }
 }
 
 pub struct Measured<F> {
-    pending: Pending,
-    meters: Arc<Meters>,
+    operation: &'static str,
     slot: NamespaceSlot,
     started: Instant,
     trace: Option<CallTrace>,
@@ -210,16 +205,20 @@ where
         let result = ready!(polled);
         let code = result.as_ref().map_or(Code::Internal, |response| status(response.headers()));
         if let Some(trace) = &self.trace {
-            trace.end(self.slot.0.get().map(|namespace| &**namespace), code);
+            trace.end(self.slot.0.namespace.get().map(|namespace| &**namespace), code);
         }
-        match self.slot.0.get() {
-            Some(namespace) if code == Code::Ok => {
-                let meter = self.meters.of(self.pending.operation, namespace);
+        match self.slot.0.meter.get() {
+            Some(meter) if code == Code::Ok => {
                 meter.requests.increment(1);
                 meter.latency.record(self.started.elapsed().as_secs_f64());
-                meter.outcome.iter().for_each(|outcome| outcome.increment(1));
             }
-            namespace => record(self.pending.operation, namespace, self.started, code),
+            _ => record(
+                self.operation,
+                self.slot.0.namespace.get(),
+                self.started,
+                code,
+                result.as_ref().map_or(&HeaderMap::new(), Response::headers),
+            ),
         }
         Poll::Ready(result)
     }
@@ -231,7 +230,7 @@ fn status(headers: &HeaderMap) -> Code {
     headers.get("grpc-status").map_or(Code::Ok, |value| Code::from_bytes(value.as_bytes()))
 }
 
-fn record(operation: &'static str, namespace: Option<&Arc<str>>, started: Instant, code: Code) {
+fn record(operation: &'static str, namespace: Option<&Arc<str>>, started: Instant, code: Code, headers: &HeaderMap) {
     let namespace: metrics::SharedString = match namespace {
         Some(name) => Arc::clone(name).into(),
         None => UNKNOWN.into(),
@@ -240,18 +239,38 @@ fn record(operation: &'static str, namespace: Option<&Arc<str>>, started: Instan
     metrics::counter!("service_requests", labels.iter()).increment(1);
     metrics::histogram!("service_latency", labels.iter()).record(started.elapsed().as_secs_f64());
     if code == Code::Ok {
-        if let Some(name) = tasks::outcome_counter(operation) {
-            metrics::counter!(name, labels.iter()).increment(1);
-        }
-    } else {
-        metrics::counter!("service_errors", labels.iter()).increment(1);
-        if let Some(name) = error_counter(code, operation) {
-            metrics::counter!(name, labels.iter()).increment(1);
-        }
-        let kind = metrics::Label::from_static_parts("error_type", error_type(code, operation));
-        let labels: Vec<_> = labels.into_iter().chain([kind]).collect();
-        metrics::counter!("service_error_with_type", labels).increment(1);
+        return;
     }
+    let header = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or("Unspecified").to_owned();
+    let (cause, scope) = (header("x-resource-exhausted-cause"), header("x-resource-exhausted-scope"));
+    metrics::counter!("service_errors", labels.iter()).increment(is_outage(code, &scope).into());
+    let with =
+        |more: Vec<(&'static str, String)>| Vec::from_iter(labels.iter().cloned().chain(more.iter().map(Into::into)));
+    if let Some(name) = error_counter(code, operation) {
+        let limit = (code == Code::ResourceExhausted)
+            .then(|| vec![("resource_exhausted_cause", cause), ("resource_exhausted_scope", scope)]);
+        metrics::counter!(name, with(limit.unwrap_or_default())).increment(1);
+    }
+    let kind = detailed_type(headers).unwrap_or_else(|| error_type(code).into());
+    metrics::counter!("service_error_with_type", with(vec![("error_type", format!("serviceerror_{kind}"))]))
+        .increment(1);
+}
+
+/// Returns whether an error is the server's failure, and not its answer to what the caller did.
+fn is_outage(code: Code, scope_of_limit: &str) -> bool {
+    use Code::*;
+    match code {
+        Unknown | DeadlineExceeded | Aborted | Unimplemented | Internal | Unavailable | DataLoss => true,
+        ResourceExhausted => scope_of_limit == "System",
+        Ok | Cancelled | InvalidArgument | NotFound | AlreadyExists | PermissionDenied | FailedPrecondition
+        | OutOfRange | Unauthenticated => false,
+    }
+}
+
+/// Returns Temporal's name of the type of an error with details, such as `NamespaceNotFound`.
+fn detailed_type(headers: &HeaderMap) -> Option<String> {
+    let status = proto::google::rpc::Status::decode(tonic::Status::from_header_map(headers)?.details()).ok()?;
+    Some(status.details.first()?.type_url.rsplit('.').next()?.strip_suffix("Failure")?.into())
 }
 
 /// Returns Temporal's counter for this kind of error, if there is one.
@@ -278,12 +297,10 @@ fn error_counter(code: Code, operation: &str) -> Option<&'static str> {
     }
 }
 
-/// Returns Temporal's name of the error type.
-fn error_type(code: Code, operation: &str) -> &'static str {
+/// Returns Temporal's name of the type of an error without details.
+fn error_type(code: Code) -> &'static str {
     match code {
-        Code::InvalidArgument if operation == "QueryWorkflow" => "QueryFailed",
-        Code::AlreadyExists if operation == "RegisterNamespace" => "NamespaceAlreadyExists",
-        Code::AlreadyExists => "WorkflowExecutionAlreadyStarted",
+        Code::AlreadyExists => "AlreadyExists",
         Code::Ok => "Ok",
         Code::Cancelled => "Canceled",
         Code::Unknown => "Unknown",

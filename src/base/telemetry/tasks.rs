@@ -1,28 +1,103 @@
-//! Counts polls, closed runs and activity outcomes.
+//! Counts polls, closed runs and the outcomes of tasks, with Temporal's names and labels.
 
+use std::collections::HashSet;
+use std::hash::{BuildHasher, Hash};
+use std::sync::LazyLock;
 use std::time::Duration;
 
-use proto::temporal::api::enums::v1::{TimeoutType, WorkflowExecutionStatus};
+use metrics::Label;
+use parking_lot::RwLock;
+use proto::temporal::api::enums::v1::{TimeoutType, WorkflowExecutionStatus as Status};
+use statemachine::retry_policy::timeout_name;
 use statemachine::time::SECOND;
-use statemachine::{ScheduleEvent, TaskType};
+use statemachine::{Ending, Labels, ScheduleEvent, TaskType};
 
-/// Counts a worker's poll that ended without an error.
-pub fn polled(namespace: &str, task_type: TaskType, outcome: Poll, waited: Duration) {
-    let (operation, kind) = match task_type {
-        TaskType::Workflow => ("PollWorkflowTaskQueue", "Workflow"),
-        TaskType::Activity => ("PollActivityTaskQueue", "Activity"),
-        TaskType::Nexus => ("PollNexusTaskQueue", "Nexus"),
-    };
-    let labels = [
-        metrics::Label::from_static_parts("operation", operation),
-        metrics::Label::from_static_parts("task_type", kind),
-        metrics::Label::new("namespace", namespace.to_string()),
-    ];
-    match outcome {
-        Poll::Task => metrics::counter!("poll_success", labels.iter()).increment(1),
-        Poll::Empty => metrics::counter!("poll_timeouts", labels.iter()).increment(1),
+/// Temporal's value for a label that is not broken down.
+const OMITTED: &str = "__omitted__";
+/// Temporal's name for all sticky queues.
+pub const STICKY: &str = "__sticky__";
+/// Maximum number of task queues, and of combinations of a queue with types, that get series of their own.
+const NAMED_MAX: usize = 500;
+
+/// The hashes of the names that have series. Users choose the names, and a series stays until the process ends.
+#[derive(Default)]
+struct Named(RwLock<HashSet<u64>>);
+
+static QUEUES: LazyLock<Named> = LazyLock::new(Named::default);
+static TYPES: LazyLock<Named> = LazyLock::new(Named::default);
+
+impl Named {
+    fn admits(&self, names: impl Hash, when_new: impl FnOnce()) -> bool {
+        let known = self.0.read();
+        let hash = known.hasher().hash_one(names);
+        if known.contains(&hash) || known.len() >= NAMED_MAX {
+            return known.contains(&hash);
+        }
+        drop(known);
+        self.0.write().insert(hash);
+        when_new();
+        true
     }
-    metrics::histogram!("poll_latency", labels.iter()).record(waited.as_secs_f64());
+}
+
+fn labels(service: &'static str, operation: &'static str, namespace: String) -> Vec<Label> {
+    let mut labels = Vec::with_capacity(7);
+    labels.extend([
+        Label::from_static_parts("operation", operation),
+        Label::from_static_parts("service_name", service),
+        Label::new("namespace", namespace),
+    ]);
+    labels
+}
+
+/// A task queue, as its series name it.
+#[derive(Clone, Copy)]
+pub struct Queue<'q> {
+    pub namespace: &'q str,
+    pub name: &'q str,
+    pub task_type: TaskType,
+}
+
+pub fn type_name(task_type: TaskType) -> &'static str {
+    match task_type {
+        TaskType::Workflow => "Workflow",
+        TaskType::Activity => "Activity",
+        TaskType::Nexus => "Nexus",
+    }
+}
+
+impl Queue<'_> {
+    /// `operations` has one name for each type of task.
+    fn labels(self, service: &'static str, operations: [&'static str; 3]) -> Vec<Label> {
+        let name = if QUEUES.admits((self.namespace, self.name), || ()) { self.name } else { OMITTED };
+        let mut labels = labels(service, operations[self.task_type as usize - 1], self.namespace.into());
+        labels.extend([
+            Label::new("taskqueue", name.to_owned()),
+            Label::from_static_parts("task_type", type_name(self.task_type)),
+        ]);
+        labels
+    }
+
+    /// Counts a worker's poll that ended without an error.
+    pub fn polled(self, outcome: Poll, waited: Duration) {
+        let labels = self.labels("matching", ["PollWorkflowTaskQueue", "PollActivityTaskQueue", "PollNexusTaskQueue"]);
+        match outcome {
+            Poll::Task => metrics::counter!("poll_success", labels.iter()).increment(1),
+            Poll::Empty => metrics::counter!("poll_timeouts", labels.iter()).increment(1),
+        }
+        metrics::histogram!("poll_latency", labels).record(waited.as_secs_f64());
+    }
+
+    /// Records how many nanoseconds a task has waited for its worker.
+    pub fn started(self, waited: i64) {
+        let labels = self.labels("history", ["RecordWorkflowTaskStarted", "RecordActivityTaskStarted", OMITTED]);
+        metrics::histogram!("task_schedule_to_start_latency", labels).record(waited.max(0) as f64 / SECOND as f64);
+    }
+
+    /// Counts tasks that were added while no worker was polling.
+    pub fn added_without_poller(self, tasks: u64) {
+        metrics::counter!("no_poller_tasks", self.labels("matching", ["TaskQueueMgr"; 3])).increment(tasks);
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,45 +106,86 @@ pub enum Poll {
     Empty,
 }
 
-/// Creates a namespace's run, timeout and schedule counters with value 0 when the namespace is first used. Prometheus'
-/// `rate()` misses a counter's first increment if the series did not exist before it.
+/// Creates a namespace's counters with value 0 when the namespace is first used. Prometheus' `rate()` misses a counter's
+/// first increment if the series did not exist before it.
 pub(super) fn begin(namespace: &str) {
-    let statuses = (0..=7).filter_map(|number| WorkflowExecutionStatus::try_from(number).ok());
-    statuses.for_each(|status| count_runs(namespace, status, 0));
-    let kinds = (0..=4).filter_map(|number| TimeoutType::try_from(number).ok());
-    kinds.for_each(|kind| count_timeouts(namespace, kind, 0));
+    begin_endings(&omitted(namespace.into()));
     for event in [ScheduleEvent::Started { late: 0 }, ScheduleEvent::MissedCatchupWindow, ScheduleEvent::BufferOverrun]
     {
         count_schedule_event(namespace, event, 0);
     }
 }
 
-/// Counts a closed run.
-pub fn run_ended(namespace: &str, status: WorkflowExecutionStatus) {
-    count_runs(namespace, status, 1);
+fn begin_endings(names: &Labels) {
+    let kinds = || (1..=4).filter_map(|number| TimeoutType::try_from(number).ok());
+    let runs = (2..=7).filter_map(|number| Status::try_from(number).ok()).map(Ending::Run);
+    let tasks = [TimeoutType::StartToClose, TimeoutType::ScheduleToStart].map(Ending::TaskTimedOut);
+    let activities = kinds().map(Ending::ActivityTimedOut).chain([
+        Ending::ActivityCompleted,
+        Ending::ActivityFailed,
+        Ending::ActivityCanceled,
+    ]);
+    let of_workflow = runs.chain(tasks).filter(|_| ["", OMITTED].contains(&names.activity_type.as_str()));
+    of_workflow
+        .chain(activities.filter(|_| !names.activity_type.is_empty()))
+        .for_each(|ending| count(names.clone(), ending, 0));
 }
 
-fn count_runs(namespace: &str, status: WorkflowExecutionStatus, more: u64) {
-    let name = match status {
-        WorkflowExecutionStatus::Completed => "workflow_success",
-        WorkflowExecutionStatus::Failed => "workflow_failed",
-        WorkflowExecutionStatus::Canceled => "workflow_cancel",
-        WorkflowExecutionStatus::Terminated => "workflow_terminate",
-        WorkflowExecutionStatus::TimedOut => "workflow_timeout",
-        WorkflowExecutionStatus::ContinuedAsNew => "workflow_continued_as_new",
-        WorkflowExecutionStatus::Unspecified | WorkflowExecutionStatus::Running | WorkflowExecutionStatus::Paused => {
-            return
+fn omitted(namespace: String) -> Labels {
+    Labels { namespace, task_queue: OMITTED.into(), workflow_type: OMITTED.into(), activity_type: OMITTED.into() }
+}
+
+/// Counts a closed run, or the outcome of a task.
+pub fn ended(names: Labels, ending: Ending) {
+    let is_named = TYPES.admits(&names, || begin_endings(&names));
+    count(if is_named { names } else { omitted(names.namespace) }, ending, 1);
+}
+
+fn count(names: Labels, ending: Ending, more: u64) {
+    const RUN: &str = "CompletionStats";
+    let (name, operation) = match ending {
+        Ending::Run(Status::Completed) => ("workflow_success", RUN),
+        Ending::Run(Status::Failed) => ("workflow_failed", RUN),
+        Ending::Run(Status::Canceled) => ("workflow_cancel", RUN),
+        Ending::Run(Status::Terminated) => ("workflow_terminate", RUN),
+        Ending::Run(Status::TimedOut) => ("workflow_timeout", RUN),
+        Ending::Run(Status::ContinuedAsNew) => ("workflow_continued_as_new", RUN),
+        Ending::Run(Status::Unspecified | Status::Running | Status::Paused) => return,
+        Ending::TaskTimedOut(kind) => {
+            return count_timeout(kind, "TimerActiveTaskWorkflowTaskTimeout", names.namespace, more)
         }
+        Ending::ActivityCompleted => ("activity_success", "RespondActivityTaskCompleted"),
+        Ending::ActivityFailed => ("activity_task_fail", "RespondActivityTaskFailed"),
+        Ending::ActivityCanceled => ("activity_cancel", "RespondActivityTaskCanceled"),
+        Ending::ActivityTimedOut(_) => ("activity_task_timeout", "TimerActiveTaskActivityTimeout"),
     };
-    count(name, "CompletionStats", namespace, more);
+    let mut labels = labels("history", operation, names.namespace.clone());
+    labels.extend([Label::new("taskqueue", names.task_queue), Label::new("workflowType", names.workflow_type)]);
+    labels.extend((operation != RUN).then(|| Label::new("activityType", names.activity_type)));
+    if let Ending::ActivityTimedOut(kind) = ending {
+        count_timeout(kind, operation, names.namespace, more);
+        labels.push(Label::from_static_parts("timeout_type", timeout_name(kind)));
+    }
+    metrics::counter!(name, labels).increment(more);
+}
+
+fn count_timeout(kind: TimeoutType, operation: &'static str, namespace: String, more: u64) {
+    let name = match kind {
+        TimeoutType::StartToClose => "start_to_close_timeout",
+        TimeoutType::ScheduleToStart => "schedule_to_start_timeout",
+        TimeoutType::ScheduleToClose => "schedule_to_close_timeout",
+        TimeoutType::Heartbeat => "heartbeat_timeout",
+        TimeoutType::Unspecified => return,
+    };
+    metrics::counter!(name, labels("history", operation, namespace)).increment(more);
 }
 
 /// Counts an event of a schedule.
 pub fn schedule_event(namespace: &str, event: ScheduleEvent) {
     count_schedule_event(namespace, event, 1);
     if let ScheduleEvent::Started { late } = event {
-        let labels = [("operation", SCHEDULER.to_owned()), ("namespace", namespace.to_owned())];
-        metrics::histogram!("schedule_action_delay", &labels).record(late as f64 / SECOND as f64);
+        let labels = labels("worker", SCHEDULER, namespace.into());
+        metrics::histogram!("schedule_action_delay", labels).record(late as f64 / SECOND as f64);
     }
 }
 
@@ -81,38 +197,17 @@ fn count_schedule_event(namespace: &str, event: ScheduleEvent, more: u64) {
         ScheduleEvent::MissedCatchupWindow => "schedule_missed_catchup_window",
         ScheduleEvent::BufferOverrun => "schedule_buffer_overruns",
     };
-    count(name, SCHEDULER, namespace, more);
+    metrics::counter!(name, labels("worker", SCHEDULER, namespace.into())).increment(more);
 }
 
-/// Counts an activity attempt that timed out.
-pub fn activity_timed_out(namespace: &str, kind: TimeoutType) {
-    count_timeouts(namespace, kind, 1);
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-fn count_timeouts(namespace: &str, kind: TimeoutType, more: u64) {
-    const OPERATION: &str = "TimerActiveTaskActivityTimeout";
-    let name = match kind {
-        TimeoutType::StartToClose => "start_to_close_timeout",
-        TimeoutType::ScheduleToStart => "schedule_to_start_timeout",
-        TimeoutType::ScheduleToClose => "schedule_to_close_timeout",
-        TimeoutType::Heartbeat => "heartbeat_timeout",
-        TimeoutType::Unspecified => return,
-    };
-    count(name, OPERATION, namespace, more);
-    count("activity_task_timeout", OPERATION, namespace, more);
-}
-
-fn count(name: &'static str, operation: &'static str, namespace: &str, more: u64) {
-    let namespace = namespace.to_string();
-    metrics::counter!(name, "operation" => operation, "namespace" => namespace).increment(more);
-}
-
-/// Returns the outcome counter that a successful request of this operation increments, if there is one.
-pub(super) fn outcome_counter(operation: &str) -> Option<&'static str> {
-    match operation {
-        "RespondActivityTaskCompleted" | "RespondActivityTaskCompletedById" => Some("activity_success"),
-        "RespondActivityTaskFailed" | "RespondActivityTaskFailedById" => Some("activity_task_fail"),
-        "RespondActivityTaskCanceled" | "RespondActivityTaskCanceledById" => Some("activity_cancel"),
-        _ => None,
+    #[test]
+    fn names_beyond_the_limit_get_no_series() {
+        let named = Named::default();
+        assert_eq!((0..2 * NAMED_MAX).filter(|number| named.admits(number, || ())).count(), NAMED_MAX);
+        assert!(named.admits(0_usize, || ()));
     }
 }

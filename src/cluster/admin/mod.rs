@@ -10,4 +10,5 @@ mod faults;
 mod members;
 mod permissions;
 pub(crate) mod service;
+pub(crate) mod settings;
 pub(crate) mod time_zones;

@@ -101,6 +101,8 @@ serve! {
         list_endpoints(ListEndpointsRequest) -> ListEndpointsResponse;
         list_keys(ListKeysRequest) -> ListKeysResponse;
         list_quarantined(ListQuarantinedRequest) -> ListQuarantinedResponse;
+        list_settings(ListSettingsRequest) -> ListSettingsResponse;
+        plan_settings(PlanSettingsRequest) -> PlanSettingsResponse;
         read_audit(ReadAuditRequest) -> ReadAuditResponse;
         shard_digests(ShardDigestsRequest) -> ShardDigestsResponse;
         time_zones(TimeZonesRequest) -> TimeZonesResponse;
@@ -124,6 +126,7 @@ serve! {
         create_key(CreateKeyRequest) -> ChangeResponse;
         revoke_key(RevokeKeyRequest) -> ChangeResponse;
         limit_namespace(LimitNamespaceRequest) -> LimitNamespaceResponse;
+        change_settings(ChangeSettingsRequest) -> ChangeSettingsResponse;
         allow_callers(AllowCallersRequest) -> AllowCallersResponse;
         cut_off(CutOffRequest) -> CutOffResponse;
         delay_links(DelayLinksRequest) -> CutOffResponse;

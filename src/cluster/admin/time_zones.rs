@@ -158,7 +158,10 @@ mod tests {
         let (mut harness, usual) = (Harness::default(), Limits::default());
         let limits = Limits { entry_steps: usual.entry_steps / 4, entry_bytes: usual.entry_bytes / 4, ..usual };
         let op = Op { kind: Some(kind.clone()) };
-        assert_eq!(statemachine::budget::check_weight(&op, &prost::Message::encode_to_vec(&op), &limits), Ok(()));
+        assert_eq!(
+            statemachine::budget::check_weight(&op, &prost::Message::encode_to_vec(&op), limits.entry_steps),
+            Ok(())
+        );
         harness.limits = Some(limits);
         let answer = harness.propose(kind).answer.kind;
         assert!(matches!(answer, Some(answer::Kind::Done(_))), "{answer:?}");

@@ -77,6 +77,8 @@ impl Server {
 
             pid: std::process::id(),
             chaos: metadata.chaos,
+            settings_version: self.directory.live.version(),
+            file_settings: self.directory.live.changed_in_file.clone(),
             format: Format::NEWEST.number(),
             disk_free_bytes: self.groups.disk_free_bytes(),
             disk_reserve_bytes: self.groups.resources().config.disk_reserve_bytes,

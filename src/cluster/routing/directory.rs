@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use everstep_base::config::LiveConfig;
 use everstep_raft::{Group, Leadership, OutboundRequests, ReadView, Reader};
 use parking_lot::RwLock;
 use statemachine::tables::Access;
@@ -24,6 +25,7 @@ const CATCH_UP_MAX: Duration = Duration::from_secs(3);
 
 pub struct Directory {
     pub(crate) peers: Arc<Peers>,
+    pub live: Arc<LiveConfig>,
     /// Incremented by `effects` when rows of the system shard change.
     pub row_versions: RowVersions,
     /// The Raft groups started on this node. `raft::Groups` owns them; weak references keep no stopped group alive.
@@ -62,8 +64,9 @@ impl ClusterMap {
 }
 
 impl Directory {
-    pub fn new(peers: Arc<Peers>) -> Arc<Self> {
+    pub fn new(peers: Arc<Peers>, live: Arc<LiveConfig>) -> Arc<Self> {
         Arc::new(Self {
+            live,
             peers,
             row_versions: RowVersions::new(),
             groups: RwLock::default(),
@@ -209,6 +212,12 @@ impl Directory {
     /// Brings the list of peers up to date with the system shard.
     pub(crate) fn update_peers(&self) {
         self.map();
+    }
+
+    /// Brings the live settings up to date with the system shard.
+    pub fn update_settings(&self) {
+        let report = |fault: &statemachine::Fault| tracing::error!(%fault, "cannot read the system shard");
+        self.live.update(|| tables::settings(&self.local(SYSTEM_SHARD)?).inspect_err(report).ok());
     }
 
     /// Returns the members that are not known to be down, including this node.

@@ -184,7 +184,7 @@ impl Proposer {
             }),
             op: call.op.clone(),
             op_id: call.op_id.clone(),
-            limits: self.limits,
+            limits: self.limits.clone(),
             slot: call.slot.filter(|_| call.format.has(Rule::SlotRanges)).map(u32::from),
             reservations: call.forwarded_polls.iter().cloned().chain(reservations).collect(),
         };
@@ -252,7 +252,7 @@ mod tests {
             time_and_seed: Some(time_and_seed.clone()),
             op: call.op.clone(),
             op_id: call.op_id.clone(),
-            limits: Some(limits),
+            limits: Some(limits.clone()),
             reservations: vec![op::Reservation { id: 4, ..Default::default() }],
             format: call.format.number(),
             slot: Some(0),

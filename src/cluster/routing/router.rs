@@ -43,7 +43,6 @@ pub struct RouterOptions {
     pub directory: Arc<Directory>,
     pub groups: Arc<Groups>,
     pub tasks: Tasks,
-    pub limits: statemachine::limits::Limits,
     pub hooks: Arc<dyn LeaderHooks>,
     /// Reserves the pollers that wait on this node.
     pub reservations: Arc<dyn Reservations>,
@@ -70,7 +69,6 @@ pub struct Router {
     pub(super) searches: Searches,
     pub(super) background_searches: Searches,
     pub(super) diagnosis: Box<dyn Diagnosis>,
-    limits: statemachine::limits::Limits,
 }
 
 /// Outcome of one attempt to reach a shard's leader.
@@ -92,13 +90,12 @@ impl Router {
             searches: Searches::default(),
             background_searches: Searches::in_background(),
             polls: PollForwarder::new(options.reservations.clone(), options.groups.config().round_trip),
-            proposer: Proposer::new(&options.limits, options.hooks, options.reservations),
+            proposer: Proposer::new(&options.directory.live.file.core_limits(), options.hooks, options.reservations),
             proposal_client: ProposalClient::default(),
             barriers: Barriers::new(options.tasks.clone()),
             directory: options.directory,
             groups: options.groups,
             diagnosis,
-            limits: options.limits,
         })
     }
 
@@ -199,7 +196,9 @@ impl Router {
     fn refusal(&self, op: &op::Op, call: &EncodedOp) -> Option<Result<Committed, RouteError>> {
         let reject = match self.directory.read_only_for(op) {
             Some(read_only) => read_only.refusal(),
-            None if call.format.has(Rule::EntryBudget) => Ok(budget::check_weight(op, &call.op, &self.limits).err()?),
+            None if call.format.has(Rule::EntryBudget) => {
+                Ok(budget::check_weight(op, &call.op, self.directory.live.entry_steps()).err()?)
+            }
             None => return None,
         };
         let answer = reject.map(|reject| op::Answer { kind: Some(reject.into()), ..Default::default() });

@@ -132,7 +132,8 @@ impl NexusSender {
             Target::External(external) => {
                 request.header.insert(headers::REQUEST_TIMEOUT.into(), headers::format_duration(time_limit));
                 let request = client::request(&external.url, &request).map_err(|why| call_error(&why, false))?;
-                self.post(request, operation::is_started(&due.row), time_limit).await
+                let bytes_max = self.router.directory.live.of(&due.namespace).limits.blob_bytes;
+                self.post(request, operation::is_started(&due.row), time_limit, bytes_max).await
             }
         }
     }
@@ -149,9 +150,10 @@ impl NexusSender {
         request: client::HttpRequest,
         is_cancel: bool,
         time_limit: Duration,
+        bytes_max: usize,
     ) -> Result<Reply, Failure> {
         outbound::http::check_allowed(&request, &self.config.callbacks)?;
-        let bytes_max = self.config.limits.blob_bytes;
+
         let (head, body) = outbound::http::exchange(&self.client, request, bytes_max, time_limit).await?.into_parts();
         // The status of an error is enough, so that an oversized error page ends no operation.
         let is_error = !head.status.is_success() && head.status != http::StatusCode::FAILED_DEPENDENCY;
@@ -160,9 +162,9 @@ impl NexusSender {
     }
 
     /// Replaces a reply that the history cannot take with an error.
-    fn checked(&self, reply: Option<reply::Kind>, is_cancel: bool) -> reply::Kind {
+    fn checked(reply: Option<reply::Kind>, is_cancel: bool, bytes_max: usize) -> reply::Kind {
         use reply::Kind::{CancelAccepted, Error, OperationToken, Outcome};
-        let bytes_max = self.config.limits.blob_bytes;
+
         match (reply, is_cancel) {
             (Some(Outcome(outcome)), false) => match &outcome.kind {
                 Some(outcome::Kind::Succeeded(success))
@@ -230,9 +232,10 @@ impl Sender<{ Table::NexusReady as u8 }> for NexusSender {
             metrics::counter!("everstep_nexus_breakers_opened_total").increment(1);
         }
         let Reply { kind, links, .. } = called.unwrap_or_else(nexus::error);
-        let reply = self.checked(kind, cancel);
+        let limits = &self.router.directory.live.of(&due.namespace).limits;
+        let reply = Self::checked(kind, cancel, limits.blob_bytes);
         metrics::counter!("everstep_nexus_requests_total", "outcome" => label(&reply)).increment(1);
-        let (attempt, links) = (operation::attempts(&due.row), links::for_event(&links, &self.config.limits));
+        let (attempt, links) = (operation::attempts(&due.row), links::for_event(&links, limits));
         let settle = Settle { operation: Some(due.of), cancel, attempt, ..Default::default() };
         let too_heavy = match commit(Kind::Settle(Settle { reply: Some(nexus::reply(reply)), links, ..settle.clone() }))
             .await

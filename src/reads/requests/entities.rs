@@ -1,6 +1,7 @@
 //! Reads of one standalone activity, Nexus operation or schedule.
 
 use everstep_base::clock::now;
+use proto::everstep::migration::v1::LastOutcome;
 use proto::everstep::migration_service::v1::GetStandaloneResponse;
 use proto::temporal::api::workflowservice::v1 as service;
 use statemachine::nexus::operation;
@@ -73,6 +74,15 @@ impl Read for GetSchedule {
     fn run(&self, rows: &dyn Kv, _: InTime<'_>) -> Decided<Self::Output> {
         let found = Schedule::load(rows, &self.namespace_id, &self.schedule_id)?;
         Ok(FoundSchedule { uuid: tables::id_text(&found.key.run), actions: found.row.actions })
+    }
+}
+
+impl Read for super::GetLastOutcome {
+    type Output = LastOutcome;
+
+    fn run(&self, rows: &dyn Kv, _: InTime<'_>) -> Decided<Self::Output> {
+        let row = Schedule::load(rows, &self.namespace_id, &self.schedule_id)?.row;
+        Ok(LastOutcome { result: row.last_result, failure: row.last_failure })
     }
 }
 

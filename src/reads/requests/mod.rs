@@ -3,6 +3,7 @@
 mod deployments;
 mod entities;
 mod lists;
+mod settings;
 mod shard;
 mod stuck;
 mod workflows;
@@ -92,11 +93,11 @@ macro_rules! reads {
 reads! {
     GetRun, GetCurrent, DescribeRun, GetPending, GetHistorySize, GetHistory, GetTaskHistory, GetUpdate, GetUpdateLink,
     GetCopies, DescribeActivity, GetActivityOutcome, DescribeOperation, GetOperationOutcome, GetStandalone,
-    GetSchedule, DescribeSchedule, GetMatchingTimes, CheckTimeZone,
+    GetSchedule, GetLastOutcome, DescribeSchedule, GetMatchingTimes, CheckTimeZone,
     ListPage, CountMatches, CountStoredBytes, CountTrend, FindStuckRuns,
     GetJob, FindTargets, CountTargets, ResolveTarget, FindUnreachedRun, PlanReset,
     CountOtherRoutings, CountUnregistered, CountShardsWithPinned, FindPinningSchedules, CountRunning, CountBacklogs,
-    GetShard, GetTimeZones, ListQuarantines, GetQuarantines,
+    GetShard, GetTimeZones, ListQuarantines, GetQuarantines, GetLimitsVersion, CountOverLimits,
 }
 
 macro_rules! sums {

@@ -15,7 +15,7 @@ use crate::reject::Decided;
 use crate::state::Activity;
 use crate::tables::{self, DeadlineKey, DeadlineKind};
 use crate::workflow::Run;
-use crate::{retry_policy, Context, Effect, Rule};
+use crate::{retry_policy, Context, Ending, Rule};
 
 /// What happens at an activity's next due time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -161,7 +161,7 @@ fn time_out(
 ) -> Decided<()> {
     let metadata = owner.metadata();
     let is_standalone = metadata.is_standalone;
-    ctx.txn.effect(Effect::ActivityTimedOut { namespace: metadata.namespace.into(), kind });
+    ctx.txn.effect(Ending::ActivityTimedOut(kind).of_activity(&owner, &activity));
     let mut failure = timeout_failure(kind, is_standalone);
     let mut retry_state = RetryState::Timeout;
     if matches!(kind, TimeoutType::StartToClose | TimeoutType::Heartbeat) {

@@ -9,7 +9,7 @@ use super::{heartbeat, lookup, texts};
 use crate::op::{answer, Done, FailActivityAnswer};
 use crate::reject::Decided;
 use crate::state::Activity;
-use crate::{checked, failure, Context, Rule};
+use crate::{checked, failure, Context, Ending, Rule};
 
 const DONE: Decided<answer::Kind> = Ok(answer::Kind::Done(Done {}));
 
@@ -55,6 +55,7 @@ pub fn complete_of(
         activity.identity.clone_from(&op.identity);
     }
     record_worker(ctx, &owner, &mut activity, &op.identity);
+    ctx.txn.effect(Ending::ActivityCompleted.of_activity(&owner, &activity));
     owner.close(ctx, &activity, End::Completed { result: op.result.clone(), identity: op.identity.clone() })?;
     DONE
 }
@@ -105,6 +106,7 @@ pub fn cancel_of(
     }
     transitions::release(ctx, &owner, &mut activity);
     record_worker(ctx, &owner, &mut activity, &op.identity);
+    ctx.txn.effect(Ending::ActivityCanceled.of_activity(&owner, &activity));
     owner.close(ctx, &activity, End::Canceled { details: op.details.clone(), identity: op.identity.clone() })?;
     DONE
 }
@@ -136,6 +138,7 @@ fn retry_or_close(
     identity: &str,
 ) -> Decided<()> {
     record_worker(ctx, &owner, &mut activity, identity);
+    ctx.txn.effect(Ending::ActivityFailed.of_activity(&owner, &activity));
     let retry_state = match owner.retry(ctx, &mut activity, failure.as_ref()) {
         Ok(()) => return owner.finish(ctx),
         Err(state) => state,

@@ -36,7 +36,8 @@ pub fn decide(
     let bad = |message: String| Refused::task(Cause::BadScheduleActivityAttributes, message);
     let attributes = attributes.ok_or_else(|| bad(missing_attributes("ScheduleActivityTask")))?;
     options::refuse_internal_queue(ctx, run, attributes.task_queue.as_ref()).map_err(bad)?;
-    let scheduled = event(attributes, run.row.run_timeout, completed_event_id).map_err(bad)?;
+    let scheduled =
+        event(attributes, run.row.run_timeout, completed_event_id, ctx.limits.activity_retries()).map_err(bad)?;
     check_limits(ctx, run, attributes)?;
     let scheduled_event_id =
         run.add_with(ctx, Attributes::ActivityTaskScheduledEventAttributes(scheduled.clone()), extras)?;
@@ -100,13 +101,14 @@ pub fn event(
     command: &ScheduleActivityTaskCommandAttributes,
     run_timeout: i64,
     completed_event_id: i64,
+    retries: retry_policy::Defaults,
 ) -> Result<ActivityTaskScheduledEventAttributes, String> {
     let queue = options::queue(command.task_queue.as_ref())?;
     let type_name = command.activity_type.as_ref().map(|kind| kind.name.as_str()).unwrap_or_default();
     options::check_name("activityId", &command.activity_id)?;
     options::check_name("activityType", type_name)?;
     let mut retry_policy = command.retry_policy.clone().unwrap_or_default();
-    retry_policy::fill_in(&mut retry_policy);
+    retry_policy::fill_in(&mut retry_policy, retries);
     retry_policy::validate(&retry_policy)?;
     options::check_priority(command.priority.as_ref()).map_err(|why| format!("invalid priorities: {why}"))?;
     let given = Timeouts::read([

@@ -7,8 +7,7 @@ use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::StartChildWorkflowExecutionInitiatedEventAttributes as Initiated;
 use proto::Message;
 
-use crate::activity::options::check_names_of_run;
-use crate::activity::options::{check_priority, refuse_internal_queue};
+use crate::activity::options::{check_names_of_run, check_priority, refuse_internal_queue};
 use crate::op::op::Kind;
 use crate::op::{NamespaceMetadata, StartChild};
 use crate::time::{duration, nanos_or_zero, TIMEOUT_MAX};
@@ -78,9 +77,10 @@ fn check(ctx: &Context<'_, '_>, sent: &Command, namespace: &NamespaceMetadata) -
             "Required field WorkflowType is not set on {COMMAND}. WorkflowId={id} Namespace={name}"
         )));
     }
-    if id.len() > ID_LENGTH_MAX {
+    let id_max = ctx.limits.workflow_id_bytes;
+    if id.len() > id_max {
         return Err(bad(format!(
-            "WorkflowId on {COMMAND} exceeds length limit. WorkflowId={id} Length={} Limit={ID_LENGTH_MAX} \
+            "WorkflowId on {COMMAND} exceeds length limit. WorkflowId={id} Length={} Limit={id_max} \
              WorkflowType={kind} Namespace={name}",
             id.len()
         )));
@@ -153,11 +153,11 @@ fn event(
 ) -> Result<Initiated, Refused> {
     let execution_timeout = nanos_or_zero(sent.workflow_execution_timeout.as_ref()).min(TIMEOUT_MAX);
     let run_timeout = start::capped(nanos_or_zero(sent.workflow_run_timeout.as_ref()), execution_timeout);
-    let task_timeout = start::task_timeout(nanos_or_zero(sent.workflow_task_timeout.as_ref()), run_timeout);
+    let task_timeout = start::task_timeout(ctx, nanos_or_zero(sent.workflow_task_timeout.as_ref()), run_timeout);
     let queue = sent.task_queue.as_ref().map(|queue| queue.name.as_str()).filter(|name| !name.is_empty());
     let mut retry_policy = sent.retry_policy.clone();
     if let Some(given) = retry_policy.as_mut() {
-        retry_policy::fill_in(given);
+        retry_policy::fill_in(given, ctx.limits.workflow_retries());
     }
     let mut initiated = Initiated {
         namespace: namespace.name.clone(),
@@ -198,7 +198,7 @@ fn typed_attributes(
     namespace: &NamespaceMetadata,
 ) -> Result<Option<proto::temporal::api::common::v1::SearchAttributes>, Refused> {
     let Some(given) = &sent.search_attributes else { return Ok(None) };
-    let typed = attributes::check(namespace, given, ctx.format).map(Some).map_err(|why| {
+    let typed = attributes::check(namespace, given, ctx.format, &ctx.limits).map(Some).map_err(|why| {
         let message = if why.starts_with("Namespace ") {
             why
         } else {
@@ -212,6 +212,6 @@ fn typed_attributes(
         };
         Refused::task(Cause::BadSearchAttributes, message)
     })?;
-    properties::check_attributes(given, Cause::BadStartChildExecutionAttributes)?;
+    properties::check_attributes(ctx, given, Cause::BadStartChildExecutionAttributes)?;
     Ok(typed)
 }

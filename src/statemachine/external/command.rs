@@ -18,7 +18,7 @@ use crate::op::op::Kind;
 use crate::op::{CancelExternal, NamespaceMetadata, SignalExternal};
 use crate::state::External;
 use crate::tables::{self, id_bytes};
-use crate::workflow::commands::{missing_attributes, Refused, Scope, ID_LENGTH_MAX};
+use crate::workflow::commands::{missing_attributes, Refused, Scope};
 use crate::workflow::run::Extras;
 use crate::workflow::Run;
 use crate::{outbox, Context};
@@ -41,7 +41,7 @@ pub fn signal(
     let bad = |message: String| Refused::task(cause, message);
     let sent = sent.ok_or_else(|| bad(missing_attributes(SIGNAL)))?;
     let namespace = target_namespace(ctx, &sent.namespace, scope, cause)?;
-    check_signal(sent).map_err(bad)?;
+    check_signal(sent, ctx.limits.workflow_id_bytes).map_err(bad)?;
     if sent.input.as_ref().map(Message::encoded_len).unwrap_or_default() > ctx.limits.blob_bytes {
         let message = "SignalExternalWorkflowExecutionCommandAttributes.Input exceeds size limit.".into();
         return Err(Refused::Workflow { cause, message });
@@ -83,7 +83,7 @@ fn without_attributes(namespace: &NamespaceMetadata) -> NamespaceMetadata {
 }
 
 #[expect(deprecated, reason = "the namespace field is still sent")]
-fn check_signal(sent: &SignalCommand) -> Result<(), String> {
+fn check_signal(sent: &SignalCommand, id_max: usize) -> Result<(), String> {
     let execution = sent.execution.as_ref().ok_or_else(|| format!("Execution is not set on {SIGNAL}Command."))?;
     let (id, run_id, namespace, name) = (&execution.workflow_id, &execution.run_id, &sent.namespace, &sent.signal_name);
     if id.is_empty() {
@@ -91,9 +91,9 @@ fn check_signal(sent: &SignalCommand) -> Result<(), String> {
             "WorkflowId is not set on {SIGNAL}Command. Namespace={namespace} RunId={run_id} SignalName={name}"
         ));
     }
-    if id.len() > ID_LENGTH_MAX {
+    if id.len() > id_max {
         return Err(format!(
-            "WorkflowId on {SIGNAL}Command exceeds length limit. WorkflowId={id} Length={} Limit={ID_LENGTH_MAX} \
+            "WorkflowId on {SIGNAL}Command exceeds length limit. WorkflowId={id} Length={} Limit={id_max} \
              Namespace={namespace} RunId={run_id} SignalName={name}",
             id.len()
         ));
@@ -128,7 +128,7 @@ pub fn cancel(
     let sent = sent.ok_or_else(|| bad(missing_attributes(CANCEL)))?;
     let namespace = target_namespace(ctx, &sent.namespace, scope, cause)?;
     ctx.txn.budget.spend_steps(scope.commands.len() / COMMANDS_SEARCHED_PER_STEP)?;
-    check_cancel(sent, scope).map_err(bad)?;
+    check_cancel(sent, scope, ctx.limits.workflow_id_bytes).map_err(bad)?;
     let (pending, limit) = (run.row.pending_cancels, ctx.limits.pending_cancels);
     if pending >= limit {
         let what = "pending requests to cancel external workflows";
@@ -162,14 +162,14 @@ pub fn cancel(
 }
 
 #[expect(deprecated, reason = "the namespace field is still sent")]
-fn check_cancel(sent: &CancelCommand, scope: &Scope<'_>) -> Result<(), String> {
+fn check_cancel(sent: &CancelCommand, scope: &Scope<'_>, id_max: usize) -> Result<(), String> {
     let (id, run_id, namespace) = (&sent.workflow_id, &sent.run_id, &sent.namespace);
     if id.is_empty() {
         return Err(format!("WorkflowId is not set on {CANCEL}Command. Namespace={namespace} RunId={run_id}"));
     }
-    if id.len() > ID_LENGTH_MAX {
+    if id.len() > id_max {
         return Err(format!(
-            "WorkflowId on {CANCEL}Command exceeds length limit. WorkflowId={id} Length={} Limit={ID_LENGTH_MAX} \
+            "WorkflowId on {CANCEL}Command exceeds length limit. WorkflowId={id} Length={} Limit={id_max} \
              RunId={run_id} Namespace={namespace}",
             id.len()
         ));

@@ -42,6 +42,13 @@ pub fn name(what: &str, text: &str) -> Decided<()> {
     require((1..=NAME_BYTES_MAX).contains(&text.len()), || format!("the {what} must have 1 to {NAME_BYTES_MAX} bytes"))
 }
 
+fn workflow_id(ctx: &Context<'_, '_>, id: &str) -> Decided<()> {
+    let max = ctx.limits.workflow_id_bytes;
+    require((1..=max).contains(&id.len()), || {
+        format!("the workflow id must have 1 to {max} bytes (limits.workflow_id_bytes)")
+    })
+}
+
 pub(super) fn queue(queue: Option<&TaskQueue>) -> Decided<()> {
     name("task queue", queue.map_or("", |queue| &queue.name))
 }
@@ -61,16 +68,28 @@ pub fn count(count: i64) -> i64 {
 
 /// Returns the key of a run.
 pub fn key(namespace_id: &str, (what, id): (&str, &str), run_id: &str) -> Decided<RunKey> {
-    name(what, id)?;
+    name(what, id).and_then(|()| canonical_key(namespace_id, id, run_id))
+}
+
+pub(super) fn key_of_workflow(ctx: &Context<'_, '_>, namespace_id: &str, id: &str, run_id: &str) -> Decided<RunKey> {
+    workflow_id(ctx, id).and_then(|()| canonical_key(namespace_id, id, run_id))
+}
+
+fn canonical_key(namespace_id: &str, id: &str, run_id: &str) -> Decided<RunKey> {
     let is_canonical = |key: &RunKey| tables::id_text(&key.run) == run_id && key.run != RunKey::NONE.run;
     let key = RunKey::new(namespace_id, id, run_id).filter(is_canonical);
     Ok(key.ok_or_else(|| Reject::invalid_argument("the run id is not a UUID"))?)
 }
 
+fn attributes_bytes_max(ctx: &Context<'_, '_>) -> usize {
+    ATTRIBUTES_BYTES_MAX.max(ctx.limits.search_attributes_total_bytes.saturating_mul(2))
+}
+
 pub fn attributes(ctx: &Context<'_, '_>, all: Option<&SearchAttributes>) -> Decided<()> {
     let bytes = all.map_or(0, Message::encoded_len);
-    require(bytes <= ATTRIBUTES_BYTES_MAX, || {
-        format!("the run's search attributes have more than {ATTRIBUTES_BYTES_MAX} bytes")
+    let max = attributes_bytes_max(ctx);
+    require(bytes <= max, || {
+        format!("the run's search attributes have more than {max} bytes (limits.search_attributes_total_bytes)")
     })?;
     Ok(ctx.txn.budget.spend_steps(bytes / 16)?)
 }
@@ -174,10 +193,10 @@ fn values(ctx: &Context<'_, '_>, run: &Run, attributes: &Attributes) -> Decided<
             require(run_id.is_some(), || "the child's run id is not a UUID".into())
         }
         A::SignalExternalWorkflowExecutionInitiatedEventAttributes(a) => {
-            target(&a.namespace_id, a.workflow_execution.as_ref().map_or("", |target| &target.workflow_id))
+            target(ctx, &a.namespace_id, a.workflow_execution.as_ref().map_or("", |target| &target.workflow_id))
         }
         A::RequestCancelExternalWorkflowExecutionInitiatedEventAttributes(a) => {
-            target(&a.namespace_id, a.workflow_execution.as_ref().map_or("", |target| &target.workflow_id))
+            target(ctx, &a.namespace_id, a.workflow_execution.as_ref().map_or("", |target| &target.workflow_id))
         }
         A::WorkflowExecutionOptionsUpdatedEventAttributes(a) => {
             a.workflow_update_options.iter().try_for_each(|options| name("update id", &options.update_id))
@@ -197,7 +216,7 @@ fn started(ctx: &Context<'_, '_>, run: &Run, a: &WorkflowExecutionStartedEventAt
     cron_schedule(ctx, &a.cron_schedule)?;
     a.parent_workflow_execution
         .as_ref()
-        .map_or(Ok(()), |parent| target(&a.parent_workflow_namespace_id, &parent.workflow_id))
+        .map_or(Ok(()), |parent| target(ctx, &a.parent_workflow_namespace_id, &parent.workflow_id))
 }
 
 pub fn activity(a: &ActivityTaskScheduledEventAttributes) -> Decided<()> {
@@ -215,7 +234,7 @@ pub fn activity(a: &ActivityTaskScheduledEventAttributes) -> Decided<()> {
 }
 
 fn child(ctx: &Context<'_, '_>, a: &StartChildWorkflowExecutionInitiatedEventAttributes) -> Decided<()> {
-    target(&a.namespace_id, &a.workflow_id)?;
+    target(ctx, &a.namespace_id, &a.workflow_id)?;
     name("workflow type", a.workflow_type.as_ref().map_or("", |kind| &kind.name))?;
     queue(a.task_queue.as_ref())?;
     priority(a.priority.as_ref())?;
@@ -226,8 +245,8 @@ fn child(ctx: &Context<'_, '_>, a: &StartChildWorkflowExecutionInitiatedEventAtt
     cron_schedule(ctx, &a.cron_schedule)
 }
 
-fn target(namespace_id: &str, workflow_id: &str) -> Decided<()> {
-    name("namespace id", namespace_id).and(name("workflow id", workflow_id))
+fn target(ctx: &Context<'_, '_>, namespace_id: &str, id: &str) -> Decided<()> {
+    name("namespace id", namespace_id).and(workflow_id(ctx, id))
 }
 
 fn task_timeout(timeout: Option<&Duration>) -> Decided<()> {
@@ -308,7 +327,11 @@ pub(super) fn after(ctx: &Context<'_, '_>, run: &Run, event: &HistoryEvent) -> D
         ("pending signals (limits.pending_signals)", row.pending_signals.into(), limits.pending_signals.into()),
         ("pending cancel requests (limits.pending_cancels)", row.pending_cancels.into(), limits.pending_cancels.into()),
         ("pending Nexus operations", row.pending_nexus_operations.into(), limits.pending_activities.into()),
-        ("unfinished updates", row.updates_in_flight.len() as i64, limits.updates_in_flight.max(UPDATES_IN_FLIGHT_MAX)),
+        (
+            "unfinished updates (limits.updates_in_flight)",
+            row.updates_in_flight.len() as i64,
+            limits.updates_in_flight.max(UPDATES_IN_FLIGHT_MAX),
+        ),
         ("callbacks", row.callbacks.into(), CALLBACKS_MAX.into()),
     ];
     if let Some((what, _, max)) = counts.into_iter().find(|(_, count, max)| count > max) {
@@ -346,6 +369,6 @@ pub(super) fn row_size(ctx: &Context<'_, '_>, run: &Run) -> Decided<()> {
     require(memo <= ctx.limits.memo_bytes, || {
         format!("the memo has more than {} bytes (limits.memo_bytes)", ctx.limits.memo_bytes)
     })?;
-    let max = ctx.limits.blob_bytes.max(ATTRIBUTES_BYTES_MAX + 2 * LIST_BYTES_MAX);
+    let max = ctx.limits.blob_bytes.max(attributes_bytes_max(ctx) + 2 * LIST_BYTES_MAX);
     require(run.row.encoded_len() - memo <= max, || format!("the run's state has more than {max} bytes"))
 }

@@ -19,17 +19,19 @@ mod run;
 pub mod standalone;
 mod wake;
 
-use proto::everstep::migration::v1::{op::Kind, Op};
+use proto::everstep::migration::v1::op::Kind;
+use proto::everstep::migration::v1::Op;
 
 pub use self::callbacks::waiting_callbacks;
 pub use self::check::fill_in;
 pub use self::run::{copied, signal_request_ids, update_of};
+use crate::limits::Limits;
 use crate::op::{answer, Done, Proposal, TimeAndSeed};
 use crate::op_metadata::Purpose;
 use crate::reject::{Decided, Stop};
 use crate::state::NamespaceHere;
 use crate::system::calls::once;
-use crate::{checked, limits::Limits, schedule, tables, Context, Format, MemoryKv, Reject, Txn};
+use crate::{checked, schedule, tables, Context, Format, MemoryKv, Reject, Txn};
 
 pub fn decide(ctx: &mut Context<'_, '_>, op: checked::Migration<'_>) -> Decided<answer::Kind> {
     let done = |()| answer::Kind::Done(Done {});
@@ -97,7 +99,7 @@ pub fn dry_run(ops: impl IntoIterator<Item = Op>, limits: &Limits, now: i64) -> 
     let mut kv = MemoryKv::default();
     for op in ops {
         let op = crate::op::Op { kind: Some(crate::op::op::Kind::Migration(op)) };
-        crate::budget::check_weight(&op, &prost::Message::encode_to_vec(&op), limits)?;
+        crate::budget::check_weight(&op, &prost::Message::encode_to_vec(&op), limits.entry_steps)?;
         let proposal = Proposal {
             time_and_seed: Some(TimeAndSeed { now, ..Default::default() }),
             op: Some(op),

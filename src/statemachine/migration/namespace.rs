@@ -7,7 +7,8 @@ use proto::temporal::api::namespace::v1::{NamespaceConfig, NamespaceInfo};
 use super::not_importing;
 use crate::op::{answer, DeleteNamespace, NamespaceAnswer};
 use crate::reject::{code, Decided};
-use crate::state::{migration::Stage, Migration, Namespace, Sweep};
+use crate::state::migration::Stage;
+use crate::state::{Migration, Namespace, Sweep};
 use crate::system::{namespace, sweep};
 use crate::time::{duration, DAY};
 use crate::{checked, tables, Context, Reject};
@@ -83,6 +84,7 @@ fn new(ctx: &mut Context<'_, '_>, sent: &NamespaceInfo, stage: Stage) -> Decided
         }
         .into());
     }
+    crate::settings::adopt(ctx, &sent.name, &id)?;
     let migration = Some(Migration { stage: stage as i32, ..Default::default() });
     Ok(Namespace { id, created: ctx.now, import_epoch: ctx.now, migration, ..Default::default() })
 }

@@ -5,17 +5,17 @@ use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::enums::v1::{EventType, WorkflowTaskFailedCause as Cause};
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::HistoryEvent;
-use proto::temporal::api::workflow::v1::{callback_info::trigger::Variant, CallbackInfo};
+use proto::temporal::api::workflow::v1::callback_info::trigger::Variant;
+use proto::temporal::api::workflow::v1::CallbackInfo;
 
 use super::activities;
 use super::check::{self, require};
 use crate::op::NamespaceMetadata;
 use crate::reject::{code, Decided};
 use crate::state::{self, Imported, RequestIdInfo};
-use crate::tables;
 use crate::time::nanos_of_timestamp;
 use crate::workflow::{delete, evolve, pause_info, retention, run, Run};
-use crate::{failure, update, visibility, Context, Fault, Kv, Reject};
+use crate::{failure, tables, update, visibility, Context, Fault, Kv, Reject};
 
 /// Budget steps for checking and folding an event, in addition to the cost of the rows that it touches.
 const EVENT_STEPS: usize = 20;
@@ -54,7 +54,7 @@ pub(super) fn put(ctx: &mut Context<'_, '_>, namespace: &NamespaceMetadata, op: 
 
 /// Loads the run's copy, or begins one.
 fn load(ctx: &Context<'_, '_>, namespace: &NamespaceMetadata, op: &PutRun) -> Decided<Run> {
-    let key = check::key(&namespace.id, ("workflow id", &op.workflow_id), &op.run_id)?;
+    let key = check::key_of_workflow(ctx, &namespace.id, &op.workflow_id, &op.run_id)?;
     if let Some(row) = tables::run(ctx.txn, key)? {
         let run = Run::new(key, row);
         let is_same = run.is_dormant() && run.row.namespace_id == namespace.id && run.row.workflow_id == op.workflow_id;
@@ -249,7 +249,11 @@ pub fn copied(kv: &dyn Kv, namespace_id: &str, execution: &WorkflowExecution) ->
         return Ok(CopiedRun::default());
     };
     let imported = run.row.imported.clone().unwrap_or_default();
+    let activities =
+        if run.is_open() && run.row.pending_activities > 0 { tables::activities(kv, run.key)? } else { Vec::new() };
+    let queues = std::collections::BTreeSet::from_iter(activities.into_iter().map(|activity| activity.task_queue));
     Ok(CopiedRun {
+        activity_queues: queues.into_iter().collect(),
         history_length: imported.history_length,
         last_event_time: run.row.last_event_time,
         digest: imported.digest,

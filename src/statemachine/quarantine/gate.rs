@@ -4,13 +4,16 @@
 //! quarantined, the guard refuses client requests and parks the leader's work: it moves the row that causes the work to
 //! the `Parked` table, so that the leader does not propose the same op for ever.
 
+use proto::everstep::batch::v1 as batch;
 use proto::everstep::nexus::v1 as nexus;
-use proto::everstep::{batch::v1 as batch, schedule::v1 as schedule, standalone::v1 as standalone};
+use proto::everstep::schedule::v1 as schedule;
+use proto::everstep::standalone::v1 as standalone;
 use proto::temporal::api::common::v1::Priority;
 
 use super::subject::{self, Role};
 use super::{impose, refusal_of_call, release, About, Quarantine, Subject, SubjectKind};
-use crate::op::{answer, op::Kind, Done, Op, StartTask, TaskRef, UnqueueTask};
+use crate::op::op::Kind;
+use crate::op::{answer, Done, Op, StartTask, TaskRef, UnqueueTask};
 use crate::reject::{code, Decided, Stop};
 use crate::tables::{self, DeadlineKey, DeadlineKind, ReadyKey, RunKey, Shelf, VisibleKey};
 use crate::{callback, paging, Context, Fault, Kv, Reject, Rule};
@@ -19,20 +22,22 @@ use crate::{callback, paging, Context, Fault, Kv, Reject, Rule};
 /// in a simpler way.
 const FAILED_SWEEPS_MAX: u32 = 2;
 
-/// Records the subject as the entry's suspect, and returns the subject's quarantine, if any.
+/// Records the subject as the entry's suspect, puts its namespace's limits in force, and returns its quarantine, if any.
 fn enter(ctx: &mut Context<'_, '_>, about: About) -> Decided<Option<Quarantine>> {
     let is_observed = ctx.txn.suspect.observer.is_some();
     ctx.txn.suspect.set(about.clone());
     let may_be_quarantined = any_quarantined(ctx)?;
-    if !may_be_quarantined && !is_observed {
+    let is_needed = may_be_quarantined || ctx.namespace_limits.is_some();
+    if !is_needed && !is_observed {
         return Ok(None);
     }
     // A read that only the observer needs must not be charged, or this replica would spend more than the others.
-    let budget = (!may_be_quarantined).then(|| std::mem::take(&mut ctx.txn.budget));
+    let budget = (!is_needed).then(|| std::mem::take(&mut ctx.txn.budget));
     let subject = about.subject(ctx.txn)?;
     if let Some(budget) = budget {
         ctx.txn.budget = budget;
     }
+    ctx.use_limits_of(&subject.namespace_id)?;
     let row = if may_be_quarantined { tables::quarantine(ctx.txn, &subject)? } else { None };
     ctx.txn.suspect.set(About::Named(subject));
     Ok(row)
@@ -274,6 +279,7 @@ pub(crate) fn guard_message<'a, 'b>(
 /// Applies a message that was parked for a subject.
 pub(super) fn receive_parked(ctx: &mut Context<'_, '_>, subject: &Subject, encoded: Vec<u8>) -> Decided<()> {
     ctx.txn.suspect.set(About::Named(subject.clone()));
+    ctx.use_limits_of(&subject.namespace_id)?;
     let message = crate::outbox::decode(ctx, encoded.into())?;
     let received = crate::outbox::receive(ctx, &message);
     leave(ctx, received)

@@ -230,10 +230,10 @@ fn of_kind(kind: &Kind) -> Option<Subject> {
         | Kind::ChangeRetention(_)
         | Kind::DropNamespace(_)
         | Kind::MakePostings(_) => None,
-        Kind::AckOutbox(_) | Kind::Release(_) | Kind::Resync(_) | Kind::TimeZones(_) => None,
+        Kind::AckOutbox(_) | Kind::Release(_) | Kind::Resync(_) | Kind::TimeZones(_) | Kind::CopyLimits(_) => None,
         Kind::Standby(_) | Kind::SealShard(_) | Kind::AssignSlots(_) | Kind::RetireShard(_) => None,
         // The system shard has no subjects.
-        Kind::SetReplicas(_) | Kind::ChangeShards(_) => None,
+        Kind::PutSettings(_) | Kind::SetReplicas(_) | Kind::ChangeShards(_) => None,
         Kind::InitCluster(_) | Kind::PutNode(_) | Kind::JoinNode(_) | Kind::RemoveNode(_) | Kind::FinishNode(_) => None,
         Kind::DrainNode(_) | Kind::PlaceShard(_) | Kind::SettleShard(_) | Kind::PreferLeader(_) | Kind::Key(_) => None,
         Kind::SwitchFormat(_) | Kind::RecoverCluster(_) | Kind::RestoreCluster(_) | Kind::EndSweep(_) => None,

@@ -1,10 +1,8 @@
 //! A schedule's actions: sends the messages that start and stop its workflows, and records the workflows' reports.
 
 use chrono::{DateTime, SecondsFormat, Utc};
-use proto::everstep::schedule::v1::Ask;
-use proto::everstep::schedule::v1::{
-    op::Kind, Action, ActionRef, Op, ReportClose, ReportStart, Start, Stop, WaitingStart,
-};
+use proto::everstep::schedule::v1::op::Kind;
+use proto::everstep::schedule::v1::{Action, ActionRef, Ask, Op, ReportClose, ReportStart, Start, Stop, WaitingStart};
 use proto::temporal::api::enums::v1::{
     IndexedValueType as Type, WorkflowExecutionStatus as Status, WorkflowIdReusePolicy as Reuse,
 };
@@ -91,7 +89,7 @@ fn request(
     let reuse = if start.manual || keeps_id { Reuse::AllowDuplicate } else { Reuse::RejectDuplicate };
     let mut retry_policy = workflow.retry_policy;
     if let Some(policy) = &mut retry_policy {
-        retry_policy::fill_in(policy);
+        retry_policy::fill_in(policy, ctx.limits.workflow_retries());
     }
     let mut search_attributes = workflow.search_attributes.unwrap_or_default();
     search_attributes.indexed_fields.extend([

@@ -109,7 +109,7 @@ fn update_open(
             }
             set_start_delay(execution, &mut activity, nanos_or_zero(given.start_delay.as_ref()));
         }
-        merge(&mut activity, given, &mask).map_err(Reject::invalid_argument)?;
+        merge(&mut activity, given, &mask, ctx.limits.activity_retries()).map_err(Reject::invalid_argument)?;
     } else {
         restore_start_delay(ctx, execution, &mut activity)?;
         control::restore_options(&mut activity);
@@ -120,10 +120,15 @@ fn update_open(
 
 /// Copies the fields that the mask names, and validates the resulting retry policy. The path `retry_policy` replaces
 /// the whole policy, with defaults for its missing fields.
-fn merge(activity: &mut Activity, mut given: ActivityOptions, mask: &FieldMask) -> Result<(), String> {
+fn merge(
+    activity: &mut Activity,
+    mut given: ActivityOptions,
+    mask: &FieldMask,
+    retries: retry_policy::Defaults,
+) -> Result<(), String> {
     let replaces_policy = has_path(mask, "retry_policy");
     if replaces_policy {
-        retry_policy::fill_in(given.retry_policy.get_or_insert_default());
+        retry_policy::fill_in(given.retry_policy.get_or_insert_default(), retries);
     }
     control::merge_options(activity, &given, mask, 0)?;
     if replaces_policy {
@@ -136,7 +141,7 @@ fn merge(activity: &mut Activity, mut given: ActivityOptions, mask: &FieldMask) 
     }
     if nanos_or_zero(policy.initial_interval.as_ref()) == 0 {
         // A policy without an initial interval would allow no retry.
-        retry_policy::fill_in(policy);
+        retry_policy::fill_in(policy, retries);
     }
     retry_policy::validate(policy)
 }

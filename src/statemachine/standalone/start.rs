@@ -15,6 +15,7 @@ use super::{list_entry, task, Execution};
 use crate::activity::owner::Owner;
 use crate::activity::{deadlines, evolve, schedule, transitions};
 use crate::deployment::route::Routes;
+use crate::limits::Limits;
 use crate::op::{self, NamespaceMetadata};
 use crate::reject::{code, Decided};
 use crate::tables::{self, RunKey};
@@ -107,7 +108,7 @@ fn start_new(
     request: &StartActivityExecutionRequest,
     latest: Latest,
 ) -> Decided<op::answer::Kind> {
-    let scheduled = scheduled(request).map_err(Reject::invalid_argument)?;
+    let scheduled = scheduled(request, &ctx.limits).map_err(Reject::invalid_argument)?;
     let start_delay = nanos_or_zero(request.start_delay.as_ref()).clamp(0, TIMEOUT_MAX);
     let run_id = ctx.new_id();
     let key = RunKey::new(&namespace.id, &request.activity_id, &run_id)
@@ -156,7 +157,10 @@ fn start_new(
 
 /// Returns the activity that a start request describes, with defaults filled in. The request is validated like a
 /// workflow's ScheduleActivityTask command.
-pub fn scheduled(request: &StartActivityExecutionRequest) -> Result<ActivityTaskScheduledEventAttributes, String> {
+pub fn scheduled(
+    request: &StartActivityExecutionRequest,
+    limits: &Limits,
+) -> Result<ActivityTaskScheduledEventAttributes, String> {
     let command = ScheduleActivityTaskCommandAttributes {
         activity_id: request.activity_id.clone(),
         activity_type: request.activity_type.clone(),
@@ -171,5 +175,5 @@ pub fn scheduled(request: &StartActivityExecutionRequest) -> Result<ActivityTask
         priority: request.priority.clone(),
         ..Default::default()
     };
-    schedule::event(&command, 0, 0)
+    schedule::event(&command, 0, 0, limits.activity_retries())
 }

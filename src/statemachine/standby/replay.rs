@@ -64,5 +64,11 @@ pub(super) fn replay(ctx: &mut Context<'_, '_>, op: &Replay, mut row: Standby) -
 
 /// A standby does no work, and its leaders find all of it in the tables after the promotion.
 fn concerns_readers(effect: &Effect) -> bool {
-    matches!(effect, Effect::RunChanged { .. } | Effect::NamespaceChanged { .. } | Effect::QueueConfigChanged { .. })
+    matches!(
+        effect,
+        Effect::RunChanged { .. }
+            | Effect::NamespaceChanged { .. }
+            | Effect::QueueConfigChanged { .. }
+            | Effect::SettingsChanged
+    )
 }

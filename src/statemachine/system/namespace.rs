@@ -30,6 +30,7 @@ pub fn register(ctx: &mut Context<'_, '_>, op: checked::RegisterNamespace<'_>) -
         .into());
     }
     let namespace = create(ctx, request);
+    crate::settings::adopt(ctx, &request.namespace, &namespace.id)?;
     Ok(answer::Kind::Namespace(NamespaceAnswer { namespace: Some(namespace) }))
 }
 
@@ -216,6 +217,11 @@ pub fn delete(ctx: &mut Context<'_, '_>, op: &DeleteNamespace) -> Decided<answer
     crate::nexus::endpoint::check_not_a_target(ctx, &row.id)?;
     let info = row.info.get_or_insert_default();
     tables::delete_namespace_name(ctx.txn, &info.name);
+    match row.migration.map(|migration| migration.stage()) {
+        // The next attempt at the import needs the same settings.
+        Some(state::migration::Stage::Copying) => crate::settings::adopt(ctx, &info.name, "")?,
+        _ => crate::settings::remove(ctx, &info.name)?,
+    }
     let mut length = 5;
     let mut name = format!("{}-deleted-{}", info.name, crate::text::truncate(&row.id, length));
     while length < row.id.len() && tables::namespace_by_name(ctx.txn, &name)?.is_some() {

@@ -132,6 +132,8 @@ tables! {
     OperationId = 112, Owned, Start, None;
     Standby = 120, Owned, Nowhere, None;
     Lineage = 121, Owned, Nowhere, None;
+    Settings = 122, Owned, Nowhere, None;
+    Overrides = 123, Owned, Nowhere, None;
 }
 
 /// Returns the message type for weighing a row's value, if user input determines how costly the value is to decode.

@@ -9,8 +9,8 @@ use proto::temporal::api::workflowservice::v1::{
 };
 
 use super::script::{Script, Words};
+use crate::op;
 use crate::op::op::Kind;
-use crate::op::{self};
 
 /// `reset 4 request=r run=2 exclude=signals,updates older=none`. `run` is the number of the run from 1; without it the
 /// latest run is reset. `then=signal:s`, `then=priority:5` and `then=override` (with `pin=1`) are operations to apply after the reset.

@@ -7,13 +7,10 @@ use proto::temporal::api::enums::v1::IndexedValueType as Type;
 use proto::Message;
 use serde_json::Value;
 
+use crate::limits::Limits;
 use crate::op::NamespaceMetadata;
 use crate::workflow::evolve::is_null;
 use crate::{Format, Rule};
-
-const KEYS_MAX: usize = 100;
-const VALUE_SIZE_MAX: usize = 2048;
-const TOTAL_SIZE_MAX: usize = 40 * 1024;
 
 /// Attributes that every run has and that callers cannot set.
 pub const SYSTEM: &[(&str, Type)] = &[
@@ -62,9 +59,11 @@ pub fn check(
     namespace: &NamespaceMetadata,
     sent: &SearchAttributes,
     format: Format,
+    limits: &Limits,
 ) -> Result<SearchAttributes, String> {
-    if sent.indexed_fields.len() > KEYS_MAX {
-        return Err(format!("number of search attributes {} exceeds limit {KEYS_MAX}", sent.indexed_fields.len()));
+    let keys_max = limits.search_attributes;
+    if sent.indexed_fields.len() > keys_max {
+        return Err(format!("number of search attributes {} exceeds limit {keys_max}", sent.indexed_fields.len()));
     }
     let mut typed = SearchAttributes::default();
     for (name, payload) in &sent.indexed_fields {
@@ -82,16 +81,17 @@ pub fn check(
 
 /// Refuses attributes that are too large, individually or in total (Temporal: searchattribute/validator.go,
 /// ValidateSize).
-pub fn check_size(attributes: &SearchAttributes) -> Result<(), String> {
+pub fn check_size(attributes: &SearchAttributes, limits: &Limits) -> Result<(), String> {
+    let (value_max, total_max) = (limits.search_attribute_value_bytes, limits.search_attributes_total_bytes);
     for (name, payload) in &attributes.indexed_fields {
         let size = payload.data.len();
-        if size > VALUE_SIZE_MAX {
-            return Err(format!("search attribute {name} value size {size} exceeds size limit {VALUE_SIZE_MAX}"));
+        if size > value_max {
+            return Err(format!("search attribute {name} value size {size} exceeds size limit {value_max}"));
         }
     }
     let total = attributes.encoded_len();
-    if total > TOTAL_SIZE_MAX {
-        return Err(format!("total size of search attributes {total} exceeds size limit {TOTAL_SIZE_MAX}"));
+    if total > total_max {
+        return Err(format!("total size of search attributes {total} exceeds size limit {total_max}"));
     }
     Ok(())
 }
@@ -210,7 +210,7 @@ mod tests {
         metadata.extend(sent_type.map(|sent_type| ("type".to_owned(), text(sent_type))));
         let payload = Payload { metadata, data: text(value), ..Default::default() };
         let sent = SearchAttributes { indexed_fields: [("A".to_owned(), payload)].into() };
-        let checked = check(&namespace, &sent, format)?;
+        let checked = check(&namespace, &sent, format, &Limits::default())?;
         Ok(String::from_utf8_lossy(&checked.indexed_fields["A"].metadata["type"]).into_owned())
     }
 

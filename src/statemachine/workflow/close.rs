@@ -8,7 +8,7 @@ use super::run::Extras;
 use super::start::{self, NewRun};
 use super::{buffer, cleanup, retention, task, Run};
 use crate::reject::Decided;
-use crate::{callback, child, schedule, update, Context, Effect, Rule};
+use crate::{callback, child, schedule, update, Context, Ending, Rule};
 
 /// Identity in events that the server itself causes.
 pub const SERVER_IDENTITY: &str = "history-service";
@@ -102,7 +102,7 @@ fn release_all(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<()> {
     buffer::drop_all(ctx, run)?;
     run.row.sticky = None;
     run.row.last_close_batch_event_id = run.row.next_event_id - 1;
-    ctx.txn.effect(Effect::RunEnded { namespace: run.row.namespace.clone(), status: run.status() });
+    ctx.txn.effect(Ending::Run(run.status()).of_run(&run.row));
     retention::arm(ctx, run)
 }
 

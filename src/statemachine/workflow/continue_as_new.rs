@@ -12,8 +12,7 @@ use super::commands::{check_length, missing_attributes, properties, Refused, Sco
 use super::run::Extras;
 use super::start::{self, NewRun};
 use super::{task, Run};
-use crate::activity::options::check_names_of_run;
-use crate::activity::options::refuse_internal_queue;
+use crate::activity::options::{check_names_of_run, refuse_internal_queue};
 use crate::deployment::inherit;
 use crate::op::NamespaceMetadata;
 use crate::reject::Decided;
@@ -36,7 +35,7 @@ pub fn decide(
     refuse_internal_queue(ctx, run, sent.task_queue.as_ref()).map_err(bad)?;
     check_names_of_run(ctx, sent.task_queue.as_ref(), &sent.cron_schedule).map_err(bad)?;
     let mut sent = check(ctx, sent, scope)?;
-    fill_in(run, &mut sent);
+    fill_in(ctx, run, &mut sent);
     let backoff = wait_before_next_run(ctx, run, nanos_or_zero(sent.backoff_start_interval.as_ref()));
     let new_run_id = ctx.new_id();
     let new = new_run(ctx, run, &sent, backoff)?;
@@ -85,7 +84,7 @@ fn check(
     let mut checked = sent.clone();
     checked.memo = start::stored_memo(ctx, checked.memo);
     if let Some(found) = &sent.search_attributes {
-        let typed = attributes::check(scope.namespace, found, ctx.format)
+        let typed = attributes::check(scope.namespace, found, ctx.format, &ctx.limits)
             .map_err(|message| Refused::task(Cause::BadSearchAttributes, message))?;
         checked.search_attributes = Some(typed);
     }
@@ -94,14 +93,14 @@ fn check(
     properties::check_blob(ctx, size, &format!("{COMMAND}CommandAttributes. Input"), cause)?;
     properties::check_memo(ctx, sent.memo.as_ref(), COMMAND, cause)?;
     if let Some(attributes) = &sent.search_attributes {
-        properties::check_attributes(attributes, cause)?;
+        properties::check_attributes(ctx, attributes, cause)?;
     }
     Ok(checked)
 }
 
 /// Fills in the type, task queue and timeouts from the run if the command leaves them out. Memo, search attributes,
 /// header and retry policy are not taken over (golden: chain.continue_as_new_keeps_the_rest).
-fn fill_in(run: &Run, sent: &mut ContinueAsNewWorkflowExecutionCommandAttributes) {
+fn fill_in(ctx: &Context<'_, '_>, run: &Run, sent: &mut ContinueAsNewWorkflowExecutionCommandAttributes) {
     if sent.workflow_type.as_ref().is_none_or(|kind| kind.name.is_empty()) {
         sent.workflow_type =
             Some(proto::temporal::api::common::v1::WorkflowType { name: run.row.workflow_type.clone() });
@@ -110,7 +109,7 @@ fn fill_in(run: &Run, sent: &mut ContinueAsNewWorkflowExecutionCommandAttributes
         sent.task_queue = Some(task::normal_queue(&run.row.task_queue));
     }
     if let Some(retry) = sent.retry_policy.as_mut() {
-        retry_policy::fill_in(retry);
+        retry_policy::fill_in(retry, ctx.limits.workflow_retries());
     }
 }
 
@@ -136,7 +135,7 @@ fn new_run(
         run_timeout = row.execution_timeout;
     }
     let asked = nanos_or_zero(sent.workflow_task_timeout.as_ref());
-    let task_timeout = start::task_timeout(if asked == 0 { row.task_timeout } else { asked }, run_timeout);
+    let task_timeout = start::task_timeout(ctx, if asked == 0 { row.task_timeout } else { asked }, run_timeout);
     let initiator = match sent.initiator() {
         ContinueAsNewInitiator::Unspecified => ContinueAsNewInitiator::Workflow,
         given => given,

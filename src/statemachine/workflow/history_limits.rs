@@ -11,6 +11,8 @@ pub fn enforce(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<()> {
     if !run.is_open() {
         return Ok(());
     }
+    // A refused entry changes runs without passing the guards of `quarantine`.
+    ctx.use_limits_of(&run.row.namespace_id)?;
     let reason = if run.row.next_event_id - 1 > ctx.limits.history_events {
         "Workflow history count exceeds limit."
     } else if run.row.history_size > ctx.limits.history_bytes {

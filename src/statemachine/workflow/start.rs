@@ -24,8 +24,7 @@ use crate::tables::{DeadlineKey, DeadlineKind, RunKey};
 use crate::time::{duration, duration_if_set, nanos_or_zero, timestamp, timestamp_if_set, SECOND, TIMEOUT_MAX};
 use crate::{callback, checked, tables, update, Context, Fault, Reject, Rule, TaskType};
 
-const TASK_TIMEOUT_DEFAULT: i64 = 10 * SECOND;
-const TASK_TIMEOUT_MAX: i64 = 120 * SECOND;
+pub const TASK_TIMEOUT_MAX: i64 = 120 * SECOND;
 
 /// The inputs for creating a run.
 #[derive(Debug, Clone)]
@@ -296,7 +295,7 @@ pub fn from_request(
 ) -> Decided<(NewRun, i64)> {
     let execution_timeout = nanos_or_zero(request.workflow_execution_timeout.as_ref()).min(TIMEOUT_MAX);
     let run_timeout = capped(nanos_or_zero(request.workflow_run_timeout.as_ref()), execution_timeout);
-    let task_timeout = task_timeout(nanos_or_zero(request.workflow_task_timeout.as_ref()), run_timeout);
+    let task_timeout = task_timeout(ctx, nanos_or_zero(request.workflow_task_timeout.as_ref()), run_timeout);
     let mut backoff = nanos_or_zero(request.workflow_start_delay.as_ref());
     let mut initiator = ContinueAsNewInitiator::Unspecified;
     if !request.cron_schedule.is_empty() {
@@ -351,9 +350,9 @@ pub fn capped(run_timeout: i64, execution_timeout: i64) -> i64 {
     }
 }
 
-/// Returns the workflow task timeout: by default 10 s, at most 120 s, and never longer than the run timeout.
-pub fn task_timeout(asked: i64, run_timeout: i64) -> i64 {
-    let timeout = if asked == 0 { TASK_TIMEOUT_DEFAULT } else { asked.min(TASK_TIMEOUT_MAX) };
+/// Returns the workflow task timeout: at most 120 s, and never longer than the run timeout.
+pub fn task_timeout(ctx: &Context<'_, '_>, asked: i64, run_timeout: i64) -> i64 {
+    let timeout = if asked == 0 { ctx.limits.workflow_task_timeout } else { asked.min(TASK_TIMEOUT_MAX) };
     if run_timeout == 0 {
         timeout
     } else {

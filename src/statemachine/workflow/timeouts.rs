@@ -7,7 +7,7 @@ use proto::temporal::api::history::v1::WorkflowExecutionTimedOutEventAttributes;
 use super::{close, next_run, task, Run};
 use crate::reject::Decided;
 use crate::tables::{self, DeadlineKey};
-use crate::Context;
+use crate::{Context, Ending};
 
 /// Returns the run of a deadline if it is open.
 fn open_run(ctx: &Context<'_, '_>, key: &DeadlineKey) -> Decided<Option<Run>> {
@@ -43,6 +43,7 @@ fn time_out_task(ctx: &mut Context<'_, '_>, key: &DeadlineKey, kind: TimeoutType
     if !due {
         return Ok(());
     }
+    ctx.txn.effect(Ending::TaskTimedOut(kind).of_run(&run.row));
     task::time_out(ctx, &mut run, kind)?;
     task::schedule(ctx, &mut run, 0)?;
     run.finish(ctx)

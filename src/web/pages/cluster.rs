@@ -31,6 +31,7 @@ pub(crate) async fn page(Extension(api): User) -> Result<Page, ErrorPage> {
         p #survival { (survival::summary(&status)) }
         @if let Some(what) = splits::progress(&status) { p.note #split { "Splitting: " (what) "." } }
         @for advice in splits::advice(&status) { p.soft { (advice) } }
+        p { a href=(Link::to(&["cluster", "settings"])) { "Limits and other live settings" } }
         (super::quarantine::table(&status))
         h2 { "Nodes" }
         div.scroll tabindex="0" { table {

@@ -11,6 +11,7 @@ pub(super) mod endpoints;
 pub(super) mod error;
 pub(super) mod exported;
 mod forms;
+pub(super) mod live_settings;
 pub(super) mod login;
 pub(super) mod namespaces;
 pub(super) mod overview;

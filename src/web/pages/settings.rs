@@ -65,6 +65,7 @@ pub(crate) async fn page(Extension(api): User, Path(namespace): Path<String>) ->
                 }))
             }
         }
+        p { a href=(link.clone().then("live")) { "Limits and other live settings" } }
         h2 { "Search attributes" }
         div.scroll tabindex="0" { table {
             thead { tr { th { "Name" } th { "Type" } td {} } }

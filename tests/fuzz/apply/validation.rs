@@ -10,7 +10,7 @@ use std::sync::LazyLock;
 use everstep::api::search_attributes::prepare;
 use everstep::api::validate::{self, Checked};
 use everstep::api::workflow_service as api;
-use everstep::config::{AllowedAddress, Callbacks, Limits};
+use everstep::config::{AllowedAddress, Callbacks, Config};
 use proto::everstep::{batch, deployment, schedule, standalone};
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::schedule::v1::Schedule;
@@ -21,7 +21,7 @@ use statemachine::{Format, Reject};
 
 use super::world::World;
 
-static LIMITS: LazyLock<Limits> = LazyLock::new(Limits::default);
+static CONFIG: LazyLock<Config> = LazyLock::new(|| Config { callbacks: CALLBACKS.clone(), ..Default::default() });
 static CALLBACKS: LazyLock<Callbacks> = LazyLock::new(|| Callbacks {
     allowed_addresses: vec![AllowedAddress { pattern: "*".into(), allow_insecure: true }],
     ..Default::default()
@@ -40,7 +40,7 @@ fn request_id(id: &str) -> Checked {
 }
 
 fn execution(execution: &Option<WorkflowExecution>) -> Checked {
-    validate::execution(execution.as_ref()).map(drop)
+    validate::execution(execution.as_ref(), &CONFIG.limits).map(drop)
 }
 
 fn ids(workflow_id: &str, run_id: &str) -> Checked {
@@ -57,15 +57,15 @@ pub fn check(kind: &mut Kind, world: &World) -> Checked {
         Kind::SignalWithStart(op) => {
             let request = sent(&mut op.request)?;
             request_id(&request.request_id)?;
-            validate::signal_with_start(request, &LIMITS, world.format)?;
-            prepare(&mut request.search_attributes, metadata)
+            validate::signal_with_start(request, &CONFIG, world.format)?;
+            prepare(&mut request.search_attributes, metadata, &CONFIG)
         }
         Kind::UpdateWithStart(op) => update_with_start(op, world),
         Kind::AdmitUpdate(op) => update(sent(&mut op.request)?),
         Kind::SignalWorkflow(op) => {
             let request = sent(&mut op.request)?;
             validate::required("SignalName", &request.signal_name)?;
-            validate::links(&request.links, &LIMITS)?;
+            validate::links(&request.links, &CONFIG.limits)?;
             execution(&request.workflow_execution).and(request_id(&request.request_id))
         }
         Kind::RequestCancelWorkflow(op) => {
@@ -77,7 +77,7 @@ pub fn check(kind: &mut Kind, world: &World) -> Checked {
         Kind::ResetSticky(op) => ids(&op.workflow_id, &op.run_id),
         Kind::ResetWorkflow(op) => {
             let request = sent(&mut op.request)?;
-            api::reset::check_operations(&request.post_reset_operations, &LIMITS)?;
+            api::reset::check_operations(&request.post_reset_operations, &CONFIG.limits)?;
             execution(&request.workflow_execution).and(request_id(&request.request_id))
         }
         Kind::PauseWorkflow(op) => request_id(&sent(&mut op.request)?.request_id),
@@ -122,7 +122,7 @@ pub fn check(kind: &mut Kind, world: &World) -> Checked {
         }
         Kind::RegisterNamespace(op) => {
             let request = sent(&mut op.request)?;
-            validate::namespace::retention(request.workflow_execution_retention_period.as_ref(), &LIMITS)?;
+            validate::namespace::retention(request.workflow_execution_retention_period.as_ref(), &CONFIG.limits)?;
             validate::namespace_name(&request.namespace)
         }
         Kind::UpdateNamespace(op) => validate::namespace_name(&sent(&mut op.request)?.namespace),
@@ -167,7 +167,7 @@ pub fn check(kind: &mut Kind, world: &World) -> Checked {
         // These would make the shard refuse all later ops. `tests/sim` covers them.
         Kind::Standby(_) | Kind::SealShard(_) | Kind::AssignSlots(_) | Kind::RetireShard(_) => require(false),
         // Only the nodes themselves propose these.
-        Kind::SetReplicas(_) | Kind::ChangeShards(_) => require(false),
+        Kind::PutSettings(_) | Kind::CopyLimits(_) | Kind::SetReplicas(_) | Kind::ChangeShards(_) => require(false),
         // The state machine itself writes these messages to the outbox.
         Kind::StartChild(_)
         | Kind::ReportChildStart(_)
@@ -183,13 +183,13 @@ pub fn check(kind: &mut Kind, world: &World) -> Checked {
 
 fn start(request: &mut StartWorkflowExecutionRequest, world: &World) -> Checked {
     request_id(&request.request_id)?;
-    validate::start(request, &LIMITS, &CALLBACKS, world.format)?;
-    prepare(&mut request.search_attributes, &world.namespaces[0])
+    validate::start(request, &CONFIG, world.format)?;
+    prepare(&mut request.search_attributes, &world.namespaces[0], &CONFIG)
 }
 
 fn update(request: &mut UpdateWorkflowExecutionRequest) -> Checked {
     request_id(&sent(&mut sent(&mut request.request)?.meta)?.update_id)?;
-    api::update::prepare(request, &LIMITS).map(drop)
+    api::update::prepare(request, &CONFIG.limits).map(drop)
 }
 
 fn update_with_start(op: &mut UpdateWithStart, world: &World) -> Checked {
@@ -218,14 +218,14 @@ fn of_schedule(kind: &mut schedule::v1::op::Kind, metadata: &NamespaceMetadata, 
             let request = sent(&mut op.request)?;
             validate::required("ScheduleId", &request.schedule_id).and(request_id(&request.request_id))?;
             definition(&mut request.schedule, metadata, format)?;
-            prepare(&mut request.search_attributes, metadata)?;
+            prepare(&mut request.search_attributes, metadata, &CONFIG)?;
             request.initial_patch.as_ref().map_or(Ok(()), |patch| validate::schedule::patch(Some(patch)))
         }
         Kind::Update(op) => {
             let request = sent(&mut op.request)?;
             definition(&mut request.schedule, metadata, format)?;
             if request.search_attributes.is_some() {
-                prepare(&mut request.search_attributes, metadata)?;
+                prepare(&mut request.search_attributes, metadata, &CONFIG)?;
                 request.search_attributes.get_or_insert_default();
             }
             request_id(&request.request_id)
@@ -240,9 +240,9 @@ fn of_schedule(kind: &mut schedule::v1::op::Kind, metadata: &NamespaceMetadata, 
 }
 
 fn definition(schedule: &mut Option<Schedule>, metadata: &NamespaceMetadata, format: Format) -> Checked {
-    validate::schedule::definition(schedule, &LIMITS, format)?;
+    validate::schedule::definition(schedule, &CONFIG.limits, format)?;
     let workflow = schedule.as_mut().and_then(validate::schedule::started_workflow);
-    workflow.map_or(Ok(()), |workflow| prepare(&mut workflow.search_attributes, metadata))
+    workflow.map_or(Ok(()), |workflow| prepare(&mut workflow.search_attributes, metadata, &CONFIG))
 }
 
 fn of_standalone(kind: &mut standalone::v1::op::Kind, metadata: &NamespaceMetadata) -> Checked {
@@ -251,7 +251,7 @@ fn of_standalone(kind: &mut standalone::v1::op::Kind, metadata: &NamespaceMetada
         Kind::Start(op) => {
             let request = sent(&mut op.request)?;
             request_id(&request.request_id)?;
-            api::standalone::check_start(request, &LIMITS, metadata)
+            api::standalone::check_start(request, &CONFIG, metadata)
         }
         Kind::RequestCancel(op) => request_id(&sent(&mut op.request)?.request_id),
         Kind::Terminate(op) => request_id(&sent(&mut op.request)?.request_id),
@@ -273,8 +273,8 @@ fn of_batch(kind: &mut batch::v1::op::Kind) -> Checked {
     match kind {
         Kind::Start(op) => {
             let request = sent(&mut op.request)?;
-            api::batch::check_required(request).and(api::batch::check_targets(request))?;
-            api::batch::check_operation(sent(&mut request.operation)?, &LIMITS)
+            api::batch::check_required(request).and(api::batch::check_targets(request, &CONFIG.limits))?;
+            api::batch::check_operation(sent(&mut request.operation)?, &CONFIG.limits)
         }
         Kind::Stop(op) => validate::required("JobId", &sent(&mut op.request)?.job_id),
         Kind::Advance(_) => require(false),

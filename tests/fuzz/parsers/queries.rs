@@ -10,7 +10,8 @@ use proto::temporal::api::common::v1::{Payload, SearchAttributes, WorkflowExecut
 use proto::temporal::api::enums::v1::{IndexedValueType as Type, WorkflowExecutionStatus as Status};
 use proto::temporal::api::worker::v1::WorkerHeartbeat;
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
-use statemachine::op::{op::Kind, MakePostings, NamespaceMetadata};
+use statemachine::op::op::Kind;
+use statemachine::op::{MakePostings, NamespaceMetadata};
 use statemachine::tables::{id_text, postings_made, List, RunKey, VisibleKey};
 use statemachine::testing::harness::{apply_to, Harness, START};
 use statemachine::time::{timestamp, timestamp_if_set, SECOND};
@@ -140,7 +141,7 @@ pub fn search_attribute(input: &[u8]) {
         let sent = SearchAttributes { indexed_fields: [(type_name(kind).to_owned(), payload.clone())].into() };
         let decoded = decode(&payload, kind);
         for format in Format::ALL {
-            let stored = check(&metadata, &sent, format);
+            let stored = check(&metadata, &sent, format, &Default::default());
             if kind == Type::Datetime {
                 // The state machine checks only the shape of a timestamp, so it also stores some timestamps that lists
                 // ignore.
@@ -149,7 +150,7 @@ pub fn search_attribute(input: &[u8]) {
                 assert!(stored.is_err() || decoded.is_ok(), "{kind:?} is stored and cannot be read");
             }
             if let Ok(stored) = stored {
-                assert_eq!(check(&metadata, &stored, format), Ok(stored));
+                assert_eq!(check(&metadata, &stored, format, &Default::default()), Ok(stored));
             }
         }
     }

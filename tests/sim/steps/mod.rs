@@ -19,6 +19,7 @@ pub mod operations;
 pub mod operators;
 pub mod resets;
 pub mod schedules;
+mod settings;
 mod splits;
 pub mod standalone;
 pub mod standby;
@@ -180,6 +181,8 @@ kinds! {
     SetSurvival 1 Members since Locations => members::set_survival,
     AssignSlots 1 Members since SlotRanges => members::assign_slots,
     SetReplicas 1 Members since ReplicasOnVoters => members::set_replicas,
+    PutSettings 1 Members since LiveSettings => settings::put,
+    CopyLimits 2 Members since LiveSettings => settings::copy,
     Split 2 Members since Splits => splits::split_a_copy,
     SealCluster 1 Members since Standby => standby::seal_and_unseal,
     Standby 2 Members since Standby => standby::begin_or_promote,

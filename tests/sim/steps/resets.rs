@@ -4,8 +4,8 @@ use proto::temporal::api::enums::v1::{EventType, ResetReapplyExcludeType, ResetR
 use proto::temporal::api::history::v1::HistoryEvent;
 use proto::temporal::api::workflow::v1::{post_reset_operation as post, PostResetOperation};
 use proto::temporal::api::workflowservice::v1::ResetWorkflowExecutionRequest;
+use statemachine::op;
 use statemachine::op::op::Kind;
-use statemachine::op::{self};
 use statemachine::tables::List;
 
 use super::clients;

@@ -119,7 +119,7 @@ pub async fn list(
 ) -> Result<ListWorkerDeploymentsResponse, ApiError> {
     let request = &call.message;
     let namespace = frontend.namespace(&call, &request.namespace).await?;
-    let max = frontend.config.frontend.list_page_max;
+    let max = frontend.settings(&namespace).frontend.list_page_max;
     let size = if request.page_size > 0 { request.page_size.min(max) } else { max } as usize;
     let mut after = String::from_utf8(request.next_page_token.to_vec())
         .map_err(|_| Reject::invalid_argument("invalid page token"))?;

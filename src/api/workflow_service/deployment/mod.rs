@@ -76,7 +76,7 @@ impl<'r> Changer<'r> {
 
     async fn propose(self, kind: Kind) -> Result<answer::Kind, ApiError> {
         self.frontend.require("worker deployments", Rule::WorkerDeployments)?;
-        let settings = &self.frontend.config.deployments;
+        let settings = &self.frontend.live.by_id(self.namespace_id).deployments;
         let limits = Limits {
             deployments: settings.per_namespace,
             versions: settings.versions,

@@ -126,8 +126,8 @@ pub fn check_memo_fields(ctx: &Context<'_, '_>, memo: Option<&Memo>, cause: Caus
 }
 
 /// Terminates the workflow if its search attributes are too large.
-pub fn check_attributes(attributes: &SearchAttributes, cause: Cause) -> Result<(), Refused> {
-    attributes::check_size(attributes).map_err(|message| Refused::Workflow { cause, message })
+pub fn check_attributes(ctx: &Context<'_, '_>, attributes: &SearchAttributes, cause: Cause) -> Result<(), Refused> {
+    attributes::check_size(attributes, &ctx.limits).map_err(|message| Refused::Workflow { cause, message })
 }
 
 /// Terminates the workflow if a field is too large, because a retry of the task could never succeed.
@@ -154,13 +154,13 @@ pub fn upsert(
     if search_attributes.indexed_fields.is_empty() {
         return Err(bad("IndexedFields is not set on UpsertWorkflowSearchAttributesCommand.".to_owned()));
     }
-    let typed = attributes::check(scope.namespace, search_attributes, ctx.format).map_err(bad)?;
+    let typed = attributes::check(scope.namespace, search_attributes, ctx.format, &ctx.limits).map_err(bad)?;
     let size = fields_size(&search_attributes.indexed_fields);
     check_blob(ctx, size, "UpsertWorkflowSearchAttributesCommandAttributes", Cause::BadSearchAttributes)?;
     let stored = run.row.search_attributes.as_ref().map(|stored| &stored.indexed_fields);
     ctx.txn.budget.spend_steps(stored.map_or(0, merge_steps))?;
     let indexed_fields = merged(stored, &search_attributes.indexed_fields, is_null);
-    check_attributes(&SearchAttributes { indexed_fields }, Cause::BadSearchAttributes)?;
+    check_attributes(ctx, &SearchAttributes { indexed_fields }, Cause::BadSearchAttributes)?;
     let upserted = UpsertWorkflowSearchAttributesEventAttributes {
         workflow_task_completed_event_id: scope.completed_event_id,
         search_attributes: Some(typed),

@@ -28,7 +28,7 @@ async fn add_nodes(site: &mut Site, count: u64) {
     site.start_all().await;
 }
 
-async fn begin_splits(site: &Site) {
+pub(super) async fn begin_splits(site: &Site) {
     let shards = checks::shards(site).await.len() as u32 + pick(&[0, 1, 3]);
     world::note(format!("the operator wants {shards} shards"));
     world::count("requests for splits");
@@ -48,7 +48,7 @@ async fn set_replicas(site: &Site, replicas: Replicas) {
 }
 
 /// Waits until no move or split is left, and every node stores exactly the shards that it should.
-async fn come_to_rest(site: &Site) -> ClusterStatusResponse {
+pub(super) async fn come_to_rest(site: &Site) -> ClusterStatusResponse {
     bring_up(site).await;
     eventually(180, "progress", async || {
         checks::no_node_has_exited(site);

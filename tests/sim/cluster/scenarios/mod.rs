@@ -4,11 +4,17 @@ mod failover;
 mod growth;
 mod lost_disks;
 mod mishaps;
+mod settings;
 
 /// The seeds from this one on move replicas and split shards.
 const FIRST_OF_GROWTH: u64 = 1_000_000;
+/// The seeds from this one on change settings.
+const FIRST_OF_SETTINGS: u64 = 2_000_000;
 
 pub async fn of_seed(seed: u64) {
+    if seed >= FIRST_OF_SETTINGS {
+        return settings::under_faults().await;
+    }
     if seed >= FIRST_OF_GROWTH {
         return match seed % 10 {
             0 => growth::under_faults(&[3600]).await,

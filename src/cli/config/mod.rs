@@ -1,6 +1,11 @@
-//! `everstep config`: checks configuration files and prints the configuration reference.
+//! `everstep config`: checks configuration files, prints the reference, and changes live settings.
+
+mod import;
+mod live;
+mod temporal_file;
 
 use std::path::{Path, PathBuf};
+use std::process::ExitCode;
 
 use anyhow::{ensure, Context};
 use clap::Subcommand;
@@ -35,17 +40,33 @@ enum Command {
     },
     /// Print the reference for all configuration keys, in Markdown.
     Docs,
+    /// Show the settings that can change without a restart, each with the source of its value.
+    List(live::List),
+    /// Change a setting for the cluster or a namespace, without a restart. It overrides the nodes' files.
+    Set(live::Set),
+    /// Remove a stored value, so that the cluster's value or the nodes' files apply again.
+    Unset(live::Unset),
+    /// Apply Temporal's dynamic configuration file, and say what becomes of each key.
+    ///
+    /// Exit code 0: every key is applied or not needed. Exit code 2: some are not supported or need a restart; the others
+    /// are applied. Exit code 1: the command failed.
+    Import(import::Import),
 }
 
-pub(super) fn run(args: &Args) -> anyhow::Result<()> {
-    match &args.command {
+pub(super) async fn run(args: &Args) -> anyhow::Result<ExitCode> {
+    let done = match &args.command {
         Command::Check { file, output } => {
             let warnings = check(&Config::load(file)?).with_context(|| file.display().to_string())?;
             warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
             output.print(&format!("{}: valid\n", file.display()), &json!({ "valid": true, "warnings": warnings }))
         }
         Command::Docs => super::print(&document::page()),
-    }
+        Command::List(list) => list.run().await,
+        Command::Set(set) => set.run().await,
+        Command::Unset(unset) => unset.run().await,
+        Command::Import(import) => return import.run().await,
+    };
+    done.map(|()| ExitCode::SUCCESS)
 }
 
 /// Checks the files and directories that a configuration refers to. Returns the warnings that the node would log.

@@ -1,0 +1,139 @@
+//! The configuration that is in force: a namespace's stored values, then the cluster's, the node's file and the defaults.
+
+mod keys;
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use parking_lot::RwLock;
+use statemachine::settings::{self, Settings, CLUSTER};
+
+pub use self::keys::{Key, Scope};
+use super::Config;
+
+/// A node's configuration with the stored settings. Read it for each use, and keep no copy of a live key.
+pub struct LiveConfig {
+    pub file: Arc<Config>,
+    /// The live keys that the file changes.
+    pub changed_in_file: BTreeMap<String, String>,
+    current: RwLock<Resolved>,
+}
+
+/// The configuration of each scope, for one version of the settings.
+pub struct Resolved {
+    version: i64,
+    cluster: Arc<Config>,
+    by_name: HashMap<String, Arc<Config>>,
+    by_id: HashMap<String, Arc<Config>>,
+    /// The budget of a log entry that suffices for every scope.
+    entry_steps: u64,
+    entry_bytes: u64,
+}
+
+impl Resolved {
+    pub fn new(file: &Arc<Config>, stored: &Settings) -> Self {
+        let cluster = stored.scopes.get(CLUSTER).map_or_else(|| file.clone(), |scope| overlay(file, scope));
+        let (mut by_name, mut by_id) = (HashMap::new(), HashMap::new());
+        for (name, scope) in stored.scopes.iter().filter(|(name, _)| *name != CLUSTER) {
+            let config = overlay(&cluster, scope);
+            by_id.extend((!scope.namespace_id.is_empty()).then(|| (scope.namespace_id.clone(), config.clone())));
+            by_name.insert(name.clone(), config);
+        }
+        let budgets = by_name.values().chain([&cluster, file]).map(|config| config.core_limits());
+        let (entry_steps, entry_bytes) = budgets.map(|it| (it.entry_steps, it.entry_bytes)).max().unwrap_or_default();
+        Self { version: stored.version, cluster, by_name, by_id, entry_steps, entry_bytes }
+    }
+
+    pub fn of(&self, namespace: &str) -> &Arc<Config> {
+        self.by_name.get(namespace).unwrap_or(&self.cluster)
+    }
+
+    /// Fills in what the values of each scope mean to the state machine.
+    pub fn add_limits(&self, stored: &mut Settings) {
+        stored.scopes.retain(|_, scope| !scope.values.is_empty());
+        for (name, scope) in &mut stored.scopes {
+            let fields = scope.values.keys().filter_map(|key| Key::named(key)).map(Key::field);
+            scope.limits = self.of(name).core_limits().by_name(fields);
+        }
+        let default = statemachine::limits::Limits::default();
+        if !stored.scopes.is_empty() && self.entry_steps > default.entry_steps {
+            let budget = statemachine::limits::Limits {
+                entry_steps: self.entry_steps,
+                entry_bytes: self.entry_bytes,
+                ..default
+            };
+            stored
+                .scopes
+                .entry(CLUSTER.into())
+                .or_default()
+                .limits
+                .extend(budget.by_name(["entry_steps", "entry_bytes"]));
+        }
+    }
+}
+
+impl Config {
+    /// Reads what [`changed`] has returned.
+    pub fn with_live_values(values: &BTreeMap<String, String>) -> Self {
+        with_values(Self::default(), values.iter())
+    }
+}
+
+fn overlay(base: &Config, scope: &settings::Scope) -> Arc<Config> {
+    Arc::new(with_values(base.clone(), scope.values.iter().map(|(name, value)| (name, &value.text))))
+}
+
+fn with_values<'v>(mut config: Config, values: impl Iterator<Item = (&'v String, &'v String)>) -> Config {
+    for (name, text) in values {
+        if let Err(why) = Key::parse(name).and_then(|key| key.set(&mut config, text)) {
+            tracing::warn!(why, "ignoring a stored setting that this version does not understand");
+        }
+    }
+    config
+}
+
+/// Returns the live keys whose values differ from the defaults.
+pub fn changed(config: &Config) -> BTreeMap<String, String> {
+    let default = Config::default();
+    let values = Key::ALL.iter().map(|key| (key, key.get(config)));
+    values.filter(|(key, text)| *text != key.get(&default)).map(|(key, text)| (key.name().into(), text)).collect()
+}
+
+impl LiveConfig {
+    pub fn new(file: Config) -> Arc<Self> {
+        let file = Arc::new(file);
+        let current = RwLock::new(Resolved::new(&file, &Settings::default()));
+        Arc::new(Self { changed_in_file: changed(&file), file, current })
+    }
+
+    /// Takes over the settings that `read` returns. Calls take turns, so that an older read never replaces a newer one.
+    pub fn update(&self, read: impl FnOnce() -> Option<Settings>) {
+        let mut current = self.current.upgradable_read();
+        if let Some(stored) = read().filter(|stored| stored.version != current.version) {
+            let resolved = Resolved::new(&self.file, &stored);
+            current.with_upgraded(|current| *current = resolved);
+        }
+    }
+
+    pub fn version(&self) -> i64 {
+        self.current.read().version
+    }
+
+    pub fn cluster(&self) -> Arc<Config> {
+        self.current.read().cluster.clone()
+    }
+
+    pub fn of(&self, namespace: &str) -> Arc<Config> {
+        self.current.read().of(namespace).clone()
+    }
+
+    pub fn by_id(&self, namespace_id: &str) -> Arc<Config> {
+        let current = self.current.read();
+        current.by_id.get(namespace_id).unwrap_or(&current.cluster).clone()
+    }
+
+    /// Returns the steps in a log entry's budget.
+    pub fn entry_steps(&self) -> u64 {
+        self.current.read().entry_steps
+    }
+}

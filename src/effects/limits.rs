@@ -1,0 +1,40 @@
+//! Keeps a data shard's copy of the stored limits equal to the system shard's settings.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use everstep_cluster::{Router, Target};
+use statemachine::op::{op, Op};
+use statemachine::settings::{copy_of, CLUSTER};
+use statemachine::tables;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use crate::passes::{repeat, Interrupted, CALL_TIMEOUT};
+
+/// Interval between comparisons, in case an Effect was lost.
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// A copy has no effect if another leader's has overtaken it, so it is compared once more.
+const RECHECK_DELAY: Duration = Duration::from_millis(200);
+
+/// Runs while this node leads the data shard.
+pub(crate) async fn copy_limits(shard: u32, router: Arc<Router>, changed: Arc<Notify>) {
+    repeat(shard, changed, || copy_if_different(shard, &router)).await;
+}
+
+async fn copy_if_different(shard: u32, router: &Arc<Router>) -> Result<Duration, Interrupted> {
+    router.directory.update_settings();
+    let local = router.directory.local(shard).map(|rows| tables::overrides(&rows, CLUSTER)).transpose()?;
+    if local.is_some_and(|copy| copy.version == router.directory.live.version()) {
+        return Ok(CHECK_INTERVAL);
+    }
+    // The copy is read first, so the system shard's row is at least as new as the one that the copy was made from.
+    let deadline = Instant::now() + CALL_TIMEOUT;
+    let copy = tables::overrides(&router.read(Target::Shard(shard), deadline).await?, CLUSTER)?;
+    let settings = tables::settings(&router.read(Target::System, deadline).await?)?;
+    if copy.version != settings.version {
+        let op = Op { kind: Some(op::Kind::CopyLimits(copy_of(settings, copy.version))) };
+        router.propose(Target::Shard(shard), op, deadline).await?;
+    }
+    Ok(RECHECK_DELAY)
+}

@@ -1,0 +1,54 @@
+//! ORDER BY and LIKE, over several shards and pages.
+
+use proto::temporal::api::operatorservice::v1::operator_service_client::OperatorServiceClient;
+use proto::temporal::api::workflowservice::v1::ListWorkflowExecutionsRequest;
+use serde_json::json;
+use tonic::Status;
+
+use crate::settings::probe::{request, Probe};
+use crate::support::{node, Client};
+
+async fn ids(probe: &Probe, query: &str) -> Result<String, Status> {
+    let mut request: ListWorkflowExecutionsRequest = probe.request(json!({"query": query, "pageSize": 2})).into_inner();
+    let mut ids = Vec::new();
+    loop {
+        let page = probe.client.clone().list_workflow_executions(request.clone()).await?.into_inner();
+        ids.extend(page.executions.into_iter().filter_map(|info| info.execution).map(|run| run.workflow_id));
+        if page.next_page_token.is_empty() {
+            return Ok(ids.join(" "));
+        }
+        request.next_page_token = page.next_page_token;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pages_follow_the_order_and_the_pattern() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let (node, channel) = node(directory.path(), |_| ()).await;
+    let probe = Probe::new(Client::new(channel.clone()), "shop").await;
+    let attributes = json!({"namespace": "shop", "searchAttributes": {"Price": 4}});
+    OperatorServiceClient::new(channel).add_search_attributes(request(&attributes)).await.expect("it is added");
+    probe.start(json!({"workflowId": "none"})).await;
+    for (id, price) in [("a", 2.5), ("a_b", -7.0), ("Axb", 10.0), ("é", 2.5), ("b", -0.5)] {
+        probe.start(json!({"workflowId": id, "searchAttributes": {"indexedFields": {"Price": price}}})).await;
+    }
+    for (query, expected) in [
+        ("ORDER BY Price", "a_b b é a Axb none"),
+        ("StartTime <= now() order by Price desc, WorkflowId", "Axb a é b a_b none"),
+        ("ORDER BY WorkflowId DESC", "é none b a_b a Axb"),
+        ("WorkflowId LIKE 'a_b' ORDER BY StartTime", "a_b Axb"),
+        (r"WorkflowId LIKE 'a\_%'", "a_b"),
+        ("WorkflowId NOT LIKE '%b' ORDER BY ExecutionStatus", "é a none"),
+    ] {
+        assert_eq!(ids(&probe, query).await.expect(query), expected, "{query}");
+    }
+    for (query, reason) in [
+        ("ORDER BY BuildIds", "unable to sort"),
+        ("ORDER BY Nope", "'Nope'"),
+        ("Price LIKE '1%'", "not supported"),
+        ("WorkflowId LIKE 'a' ESCAPE '!'", "ESCAPE"),
+    ] {
+        assert!(ids(&probe, query).await.is_err_and(|it| it.message().contains(reason)), "{query}");
+    }
+    node.shutdown().await;
+}
