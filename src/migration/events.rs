@@ -124,6 +124,26 @@ pub fn length_at(events: &[HistoryEvent], time: i64) -> usize {
     length - events[..length].iter().rev().take_while(is_early).count()
 }
 
+/// Fills in the ids of earlier events that the SDKs' test server and the first servers with updates leave out.
+pub fn fill_in_references(history: &mut [HistoryEvent]) {
+    let (mut task_started, mut accepted) = (0, std::collections::HashMap::new());
+    for event in history {
+        match &mut event.attributes {
+            Some(A::WorkflowTaskStartedEventAttributes(_)) => task_started = event.event_id,
+            Some(A::WorkflowTaskCompletedEventAttributes(a)) if a.started_event_id == 0 => {
+                a.started_event_id = task_started
+            }
+            Some(A::WorkflowExecutionUpdateAcceptedEventAttributes(a)) => {
+                accepted.insert(a.protocol_instance_id.clone(), event.event_id);
+            }
+            Some(A::WorkflowExecutionUpdateCompletedEventAttributes(a)) if a.accepted_event_id == 0 => {
+                a.accepted_event_id =
+                    a.meta.as_ref().and_then(|meta| accepted.remove(&meta.update_id)).unwrap_or_default();
+            }
+            _ => {}
+        }
+    }
+}
 #[cfg(test)]
 mod tests {
     use super::*;

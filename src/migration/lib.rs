@@ -11,11 +11,15 @@
 
 mod callbacks;
 mod decoded_payloads;
+mod dropped;
 mod endpoints;
 mod events;
 pub mod files;
+mod limits;
+mod lists;
 mod owner;
 mod progress;
+mod references;
 mod report;
 mod runs;
 mod schedules;
@@ -25,6 +29,7 @@ mod standalone;
 mod to_everstep;
 mod to_temporal;
 mod verify;
+mod version;
 mod workers;
 
 use std::sync::Arc;

@@ -44,6 +44,9 @@ fn printable(text: &str) -> String {
 #[derive(Debug, Default, Serialize)]
 pub struct Report {
     pub result: String,
+    /// The version of a source that is Temporal.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub source_version: String,
     /// Numbers of runs, schedules and so on, by a name in snake case.
     pub counts: BTreeMap<&'static str, i64>,
     pub problem_count: usize,
@@ -85,6 +88,12 @@ impl Report {
         }
     }
 
+    /// Notes a setting that the target will not have.
+    pub fn dropped(&mut self, note: impl Into<String>) {
+        self.count("dropped_settings", 1);
+        self.note(note);
+    }
+
     /// Ends the report with one of two sentences, depending on whether there were problems.
     pub fn conclude(mut self, without_problems: impl Into<String>, with_problems: impl Into<String>) -> Self {
         self.ok = self.problem_count == 0;
@@ -94,6 +103,9 @@ impl Report {
 
     pub fn text(&self) -> String {
         let mut text = String::new();
+        if !self.source_version.is_empty() {
+            writeln!(text, "source: Temporal {}", printable(&self.source_version)).ok();
+        }
         for (what, count) in &self.counts {
             writeln!(text, "{:<28}{count:>9}", what.replace('_', " ")).ok();
         }

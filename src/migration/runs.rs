@@ -5,7 +5,8 @@ use std::future::Future;
 use futures::{Stream, StreamExt, TryStreamExt};
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::enums::v1::{PendingWorkflowTaskState, WorkflowExecutionStatus as Status};
-use proto::temporal::api::history::v1::{History, HistoryEvent};
+use proto::temporal::api::history::v1::history_event::Attributes;
+use proto::temporal::api::history::v1::{History, HistoryEvent, WorkflowExecutionStartedEventAttributes as Started};
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use proto::temporal::api::workflowservice::v1::{
     DescribeWorkflowExecutionRequest, DescribeWorkflowExecutionResponse, GetWorkflowExecutionHistoryRequest,
@@ -90,6 +91,10 @@ impl Described {
     #[expect(deprecated, reason = "runs of the old worker versioning are recognised by this field")]
     pub fn obstacle(&self, namespace_id: &str) -> Option<&'static str> {
         let parent = &self.info.parent_namespace_id;
+        let has_deployment =
+            self.info.versioning_info.as_ref().is_some_and(|it| it.behavior != 0 || it.versioning_override.is_some());
+        let is_in_version_set =
+            !has_deployment && self.info.most_recent_worker_version_stamp.as_ref().is_some_and(|it| it.use_versioning);
         let obstacles = [
             (!self.rest.pending_nexus_operations.is_empty(), "it waits for a Nexus operation"),
             (
@@ -100,7 +105,10 @@ impl Described {
                 "a Nexus operation waits for it",
             ),
             (!parent.is_empty() && parent != namespace_id, "its parent is in another namespace"),
-            (!self.info.assigned_build_id.is_empty(), "it uses the deprecated versioning by build ids"),
+            (
+                !self.info.assigned_build_id.is_empty() || is_in_version_set,
+                "it uses the deprecated versioning by build ids",
+            ),
         ];
         obstacles.into_iter().find(|(holds, _)| *holds && self.is_open()).map(|(_, reason)| reason)
     }
@@ -122,7 +130,20 @@ pub async fn latest_of_chain(
     first: &WorkflowExecution,
 ) -> Result<Option<WorkflowExecutionInfo>, Failed> {
     let latest = describe(server, &WorkflowExecution { run_id: String::new(), ..first.clone() }).await?;
-    Ok(latest.map(|latest| latest.info).filter(|info| info.first_run_id == first.run_id))
+    let Some(Described { mut info, execution, .. }) = latest else { return Ok(None) };
+    if info.first_run_id.is_empty() && execution != *first {
+        // Older servers name the first run only in the history.
+        info.first_run_id = started(server, &execution).await?.unwrap_or_default().first_execution_run_id;
+    }
+    Ok((execution == *first || info.first_run_id == first.run_id).then_some(info))
+}
+
+/// Reads a run's first event. Returns `None` if the run does not exist.
+pub async fn started(server: &Server, run: &WorkflowExecution) -> Result<Option<Box<Started>>, Failed> {
+    Ok(match history(server, run, 1).await?.and_then(|mut events| events.pop()?.attributes) {
+        Some(Attributes::WorkflowExecutionStartedEventAttributes(started)) => Some(started),
+        _ => None,
+    })
 }
 
 /// Reads the first `length` events of a run. Beyond the length that a description gives, servers add the events of a
@@ -154,6 +175,7 @@ pub async fn history(
         events.extend(page.history.into_iter().chain(raw).flat_map(|history| history.events));
         if events.len() >= length || page.next_page_token.is_empty() {
             events.truncate(length);
+            crate::events::fill_in_references(&mut events);
             return Ok(Some(events));
         }
         request.next_page_token = page.next_page_token;

@@ -3,15 +3,17 @@
 //! The note of such a pause holds all that is needed to take it back: how far the schedule had got, and its earlier
 //! note. So nothing is lost if the command is killed.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use everstep_base::client::MIGRATION_CLIENT;
 use futures::{StreamExt, TryStreamExt};
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::enums::v1::{ScheduleOverlapPolicy as Policy, WorkflowExecutionStatus as Status};
+use proto::temporal::api::schedule::v1::schedule_action::Action;
 use proto::temporal::api::schedule::v1::{
-    schedule_action::Action, BackfillRequest, Schedule as Definition, ScheduleActionResult, ScheduleInfo,
-    SchedulePatch, SchedulePolicies, ScheduleState,
+    BackfillRequest, Schedule as Definition, ScheduleActionResult, ScheduleInfo, SchedulePatch, SchedulePolicies,
+    ScheduleState,
 };
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use proto::temporal::api::workflowservice::v1::{
@@ -25,6 +27,7 @@ use tokio::time::Instant;
 use super::report::{Problem, Report};
 use super::server::{Failed, Server};
 use super::{now, rfc3339, runs, time_of};
+use crate::version::Version;
 
 const NOTE_PREFIX: &str = "Paused for a migration by everstep. It ran until ";
 const NOTE_TIME: &str = ", and was paused at ";
@@ -156,6 +159,23 @@ pub async fn ids(server: &Server) -> Result<Vec<String>, Failed> {
     }
 }
 
+/// Reports the schedules that runs name and that exist, although the server does not list them.
+pub async fn report_unlisted(server: &Server, named: &BTreeSet<String>, report: &mut Report) -> Result<(), Failed> {
+    let listed = if named.is_empty() { Vec::new() } else { ids(server).await? };
+    for id in named.iter().filter(|id| listed.binary_search(id).is_err()) {
+        match describe(server, id).await {
+            Ok(None) => {}
+            Err(failed) if !failed.is_about_item() => return Err(failed),
+            _ => report.problem_once(Problem::new(
+                "schedule",
+                id,
+                "the source does not list it; pause and unpause it, so that it is listed again",
+            )),
+        }
+    }
+    Ok(())
+}
+
 pub async fn describe(server: &Server, id: &str) -> Result<Option<Schedule>, Failed> {
     let request = DescribeScheduleRequest { namespace: server.namespace.clone(), schedule_id: id.into() };
     let Some(mut schedule) = server.find(request).await?.map(Schedule::new) else { return Ok(None) };
@@ -190,7 +210,9 @@ pub async fn add_statuses(server: &Server, schedule: &mut Schedule) -> Result<()
     };
     for action in recent_actions {
         let Some(first) = &action.start_workflow_result else { continue };
-        if action.start_workflow_status() == Status::Running && !running_workflows.contains(first) {
+        if matches!(action.start_workflow_status(), Status::Running | Status::Unspecified)
+            && !running_workflows.contains(first)
+        {
             let closed = runs::latest_of_chain(server, first).await?.filter(|run| !runs::is_open(run));
             action.start_workflow_status = closed.map_or(action.start_workflow_status, |run| run.status);
         }
@@ -259,6 +281,17 @@ async fn times(server: &Server, id: &str, after: i64, until: i64) -> Result<Vec<
 /// that follow the last action.
 pub async fn report_buffer(server: &Server, id: &str, schedule: &Schedule, report: &mut Report) -> Result<(), Failed> {
     let info = schedule.info();
+    let may_wait = schedule.waiting_times_max() > 0
+        && schedule.policies().overlap_policy() != Policy::AllowAll
+        && !info.running_workflows.is_empty()
+        && !schedule.state().paused;
+    if may_wait && info.buffer_size == 0 && server.version.is_before(Version::BUFFER_SIZE) {
+        let last_start = continues_after(&ScheduleInfo { buffer_size: 1, ..schedule.info() }, schedule.taken_until());
+        if !times(server, id, last_start, schedule.taken_until()).await?.is_empty() {
+            let reason = "it may have waiting actions, which this version of Temporal does not count; let it catch up, or pause it";
+            report.problem(Problem::new("schedule", id, reason));
+        }
+    }
     if info.buffer_size > 0 {
         let until = schedule.pause.map_or_else(now, |pause| pause.time + LAG_MAX);
         let found = times(server, id, continues_after(&info, schedule.taken_until()), until).await?.len();

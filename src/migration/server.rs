@@ -3,20 +3,20 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use anyhow::{anyhow, Context};
 use everstep_base::client::{ApiChannel, ApiConnector, MIGRATION_CLIENT};
 use everstep_base::rate_limit::Pacer;
-use futures::{stream, Stream};
 use parking_lot::Mutex;
 use prost::Name;
-use proto::everstep::migration::v1::{op::Kind, CopiedRun, Op};
+use proto::everstep::migration::v1::op::Kind;
+use proto::everstep::migration::v1::{CopiedRun, Op};
 use proto::everstep::migration_service::v1 as own;
 use proto::temporal::api::common::v1::{Callback, WorkflowExecution};
 use proto::temporal::api::operatorservice::v1 as operator;
-use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use proto::temporal::api::workflowservice::v1 as api;
 use proto::temporal::server::api::adminservice::v1 as admin;
 use proto::Message;
@@ -25,6 +25,8 @@ use tokio::time::{sleep, timeout, Instant};
 use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::Endpoint;
 use tonic::{Code, Request, Status};
+
+use crate::version::Version;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -46,7 +48,7 @@ const READS_OF_ITEMS: &[&str] = &[
     "DescribeWorkflowExecution",
     "GetWorkflowExecutionHistory",
 ];
-const LIST_PAGE: i32 = 1000;
+pub const LIST_PAGE: i32 = 1000;
 
 /// The request of a unary RPC, whose name is the request's without `Request`.
 pub trait Rpc: Message + Name + Clone + 'static {
@@ -75,14 +77,20 @@ rpcs! { api::workflow_service_server:
     DescribeWorkerDeploymentRequest -> DescribeWorkerDeploymentResponse,
     DescribeWorkerDeploymentVersionRequest -> DescribeWorkerDeploymentVersionResponse,
     DescribeWorkflowExecutionRequest -> DescribeWorkflowExecutionResponse,
+    GetSystemInfoRequest -> GetSystemInfoResponse,
+    GetWorkerBuildIdCompatibilityRequest -> GetWorkerBuildIdCompatibilityResponse,
+    GetWorkerVersioningRulesRequest -> GetWorkerVersioningRulesResponse,
     GetWorkflowExecutionHistoryRequest -> GetWorkflowExecutionHistoryResponse,
     ListActivityExecutionsRequest -> ListActivityExecutionsResponse,
     ListBatchOperationsRequest -> ListBatchOperationsResponse,
+    ListClosedWorkflowExecutionsRequest -> ListClosedWorkflowExecutionsResponse,
     ListNexusOperationExecutionsRequest -> ListNexusOperationExecutionsResponse,
+    ListOpenWorkflowExecutionsRequest -> ListOpenWorkflowExecutionsResponse,
     ListScheduleMatchingTimesRequest -> ListScheduleMatchingTimesResponse,
     ListSchedulesRequest -> ListSchedulesResponse,
     ListWorkerDeploymentsRequest -> ListWorkerDeploymentsResponse,
     ListWorkflowExecutionsRequest -> ListWorkflowExecutionsResponse,
+    ListWorkflowRulesRequest -> ListWorkflowRulesResponse,
     PatchScheduleRequest -> PatchScheduleResponse,
     PollActivityTaskQueueRequest -> PollActivityTaskQueueResponse,
     QueryWorkflowRequest -> QueryWorkflowResponse,
@@ -168,6 +176,9 @@ pub struct Server {
     last_note: Mutex<Instant>,
     has_answered: AtomicBool,
     is_everstep: bool,
+    pub version: Version,
+    /// False for Temporal's standard visibility, which cannot count, and knows hardly any queries.
+    pub has_queries: bool,
     /// The optional RPCs that this caller may not use.
     denied: Mutex<BTreeSet<&'static str>>,
 }
@@ -203,10 +214,19 @@ impl Server {
             last_note: Mutex::new(Instant::now()),
             has_answered: AtomicBool::new(false),
             is_everstep: false,
+            version: Version::default(),
+            has_queries: true,
             denied: Mutex::default(),
         };
-        server.describe_namespace().await?;
-        Ok(Self { is_everstep: server.offers_migrations().await?, ..server })
+        let exists = server.describe_namespace().await?.is_some();
+        if server.offers_migrations().await? {
+            return Ok(Self { is_everstep: true, ..server });
+        }
+        let version =
+            Version(server.call_if_possible(api::GetSystemInfoRequest {}).await?.unwrap_or_default().server_version);
+        let has_queries =
+            !exists || !version.is_before(Version::ONLY_ADVANCED_VISIBILITY) || server.can_count().await?;
+        Ok(Self { version, has_queries, ..server })
     }
 
     /// Sends a request once.
@@ -293,6 +313,22 @@ impl Server {
         }
     }
 
+    /// Like [`Self::call`], but returns `None` if the server lacks the feature or has switched it off.
+    pub async fn call_if_possible<R: Rpc>(&self, message: R) -> Result<Option<R::Response>, Failed> {
+        match self.call(message).await {
+            Err(failed)
+                if failed.is_not_offered()
+                    || matches!(
+                        failed.status.code(),
+                        Code::InvalidArgument | Code::NotFound | Code::FailedPrecondition
+                    ) =>
+            {
+                Ok(None)
+            }
+            answer => answer.map(Some),
+        }
+    }
+
     pub fn denied(&self) -> BTreeSet<&'static str> {
         self.denied.lock().clone()
     }
@@ -326,36 +362,6 @@ impl Server {
         }
     }
 
-    /// Returns the pages of the runs that match a query.
-    pub fn list_runs<'s>(
-        &'s self,
-        query: &'s str,
-    ) -> impl Stream<Item = Result<Vec<WorkflowExecutionInfo>, Failed>> + 's {
-        stream::try_unfold(Some(bytes::Bytes::new()), move |token| async move {
-            let Some(next_page_token) = token else { return Ok(None) };
-            let (namespace, query) = (self.namespace.clone(), query.to_owned());
-            let page = self
-                .call(api::ListWorkflowExecutionsRequest { namespace, page_size: LIST_PAGE, next_page_token, query })
-                .await?;
-            Ok(Some((page.executions, Some(page.next_page_token).filter(|token| !token.is_empty()))))
-        })
-    }
-
-    pub async fn count_runs(&self, query: &str) -> anyhow::Result<i64> {
-        let request = api::CountWorkflowExecutionsRequest { namespace: self.namespace.clone(), query: query.into() };
-        Ok(self.call(request).await?.count)
-    }
-
-    /// Returns the query for open runs. Older versions of Temporal do not know the status Paused.
-    pub async fn open_runs_query(&self) -> anyhow::Result<&'static str> {
-        let query = "(ExecutionStatus = 'Running' OR ExecutionStatus = 'Paused')";
-        let request = api::CountWorkflowExecutionsRequest { namespace: self.namespace.clone(), query: query.into() };
-        match self.call(request).await {
-            Err(failed) if failed.status.code() == Code::InvalidArgument => Ok("ExecutionStatus = 'Running'"),
-            answer => Ok(answer.map(|_| query)?),
-        }
-    }
-
     // ---- Everstep only ----
 
     pub async fn signal_request_ids(&self, run: &WorkflowExecution) -> Result<Vec<String>, Failed> {
@@ -379,7 +385,7 @@ impl Server {
         if callbacks.is_empty() {
             return Ok(());
         }
-        self.call(own::GetMigrationRequest { namespace: self.namespace.clone(), callbacks, with_queues: false })
+        self.call(own::GetMigrationRequest { namespace: self.namespace.clone(), callbacks, ..Default::default() })
             .await
             .map(drop)
     }

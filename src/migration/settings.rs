@@ -30,6 +30,8 @@ const NAMES_MAX: usize = 10_000;
 pub struct Names {
     pub queues: BTreeSet<String>,
     pub attributes: BTreeMap<String, i32>,
+    /// The schedules that have started runs.
+    pub schedules: BTreeSet<String>,
 }
 
 impl Names {
@@ -39,10 +41,13 @@ impl Names {
         }
     }
 
-    /// Remembers the custom attributes whose values name their type.
+    /// Remembers the custom attributes whose values name their type, and the schedule.
     pub fn add_attributes(&mut self, all: Option<&SearchAttributes>) {
         let kinds = || (1..).map_while(|number| IndexedValueType::try_from(number).ok());
         for (name, value) in all.iter().flat_map(|all| &all.indexed_fields) {
+            if name == "TemporalScheduledById" && self.schedules.len() < NAMES_MAX {
+                self.schedules.extend(serde_json::from_slice::<String>(&value.data));
+            }
             let is_named = |kind: &IndexedValueType| {
                 value.metadata.get("type").is_some_and(|named| named == attributes::type_name(*kind))
             };
@@ -54,6 +59,7 @@ impl Names {
 
     pub fn merge(&mut self, other: Self) {
         other.queues.iter().for_each(|name| self.add_queue(name));
+        self.schedules.extend(other.schedules.into_iter().take(NAMES_MAX.saturating_sub(self.schedules.len())));
         self.attributes.extend(other.attributes.into_iter().take(NAMES_MAX.saturating_sub(self.attributes.len())));
     }
 }

@@ -3,16 +3,19 @@
 //! Before the hand-over, the target must equal the source. After it, both sides go their own ways, so the events that were
 //! moved must be equal, and the source must have no later event that a worker or a client has caused.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use anyhow::Context;
-use futures::TryStreamExt;
+use futures::{Stream, StreamExt, TryStreamExt};
 use proto::everstep::migration::v1::StandaloneRef;
 use proto::temporal::api::common::v1::WorkflowExecution;
-use proto::temporal::api::history::v1::{history_event::Attributes, HistoryEvent};
+use proto::temporal::api::enums::v1::EventType;
+use proto::temporal::api::history::v1::history_event::Attributes;
+use proto::temporal::api::history::v1::HistoryEvent;
 use proto::temporal::api::schedule::v1::schedule_action::Action;
-use statemachine::migration::{fill_in, standalone::identify};
+use statemachine::migration::fill_in;
+use statemachine::migration::standalone::identify;
 use statemachine::state::migration::Stage;
 use statemachine::time::nanos_or_zero;
 
@@ -22,6 +25,8 @@ use super::runs::{self, Described};
 use super::schedules::{self, Schedule};
 use super::server::Failed;
 use super::{callbacks, endpoints, events, now, settings, standalone, time_of, to_temporal, Migration};
+use crate::references::References;
+use crate::settings::Names;
 
 const OWED_CALLBACK: &str = "only the source delivers its callback, which has not arrived yet";
 
@@ -49,24 +54,12 @@ pub async fn all(migration: &Arc<Migration>) -> anyhow::Result<Report> {
     let (phase, mut report) = (phase(migration).await?, Report::default());
     let query =
         if phase == Phase::CopyingClosed { "ExecutionStatus != 'Running' AND ExecutionStatus != 'Paused'" } else { "" };
-    let mut progress = Progress::new("compared", source.count_runs(query).await?);
-    let mut verdicts = runs::in_parallel(runs::listed(source, query), |info| {
-        let (migration, run) = (migration.clone(), runs::execution(&info));
-        async move {
-            match compare_run(&migration, phase, &run).await {
-                Err(failed) if failed.is_about_item() => Ok((Verdict::Differs(failed.to_string()), run)),
-                verdict => Ok((verdict?, run)),
-            }
-        }
-    });
+    let progress = Progress::new("compared", source.count_runs(query).await?);
+    let mut pass = Pass { migration, phase, progress, open: HashSet::new(), met: Met::default() };
     report.count("equal_runs", 0);
-    while let Some((verdict, run)) = verdicts.try_next().await? {
-        progress.advance();
-        match verdict {
-            Verdict::Equal => report.count("equal_runs", 1),
-            Verdict::Skipped => report.count("skipped_runs", 1),
-            Verdict::Differs(how) => report.problem(Problem::of_run(&run, how)),
-        }
+    pass.compare(runs::listed(source, query).map_ok(|info| runs::execution(&info)), &mut report).await?;
+    if !source.is_everstep() {
+        pass.compare_unlisted(&mut report).await?;
     }
     if phase == Phase::Copying && target.count_runs("").await? > report.counted("equal_runs") {
         let mut extra = runs::in_parallel(runs::listed(target, ""), |info| {
@@ -87,6 +80,89 @@ pub async fn all(migration: &Arc<Migration>) -> anyhow::Result<Report> {
     Ok(report.conclude("The target has what the source has.", "The two sides differ in what is named above."))
 }
 
+/// What the compared runs refer to.
+#[derive(Default)]
+struct Met {
+    references: References,
+    names: Names,
+    is_open: bool,
+}
+
+struct Pass<'p> {
+    migration: &'p Arc<Migration>,
+    phase: Phase,
+    progress: Progress,
+    /// The ids of the compared runs that are open on either side.
+    open: HashSet<String>,
+    met: Met,
+}
+
+impl Pass<'_> {
+    async fn compare(
+        &mut self,
+        all: impl Stream<Item = anyhow::Result<WorkflowExecution>>,
+        report: &mut Report,
+    ) -> anyhow::Result<()> {
+        let (migration, phase) = (self.migration, self.phase);
+        let mut verdicts = runs::in_parallel(all, |run| {
+            let (migration, mut met) = (migration.clone(), Met::default());
+            async move {
+                match compare_run(&migration, phase, &run, &mut met).await {
+                    Err(failed) if failed.is_about_item() => Ok((Verdict::Differs(failed.to_string()), run, met)),
+                    verdict => Ok((verdict?, run, met)),
+                }
+            }
+        });
+        while let Some((verdict, run, met)) = verdicts.try_next().await? {
+            self.progress.advance();
+            self.open.extend(met.is_open.then(|| run.run_id.clone()));
+            self.met.references.merge(met.references);
+            self.met.names.merge(met.names);
+            match verdict {
+                Verdict::Equal => report.count("equal_runs", 1),
+                Verdict::Skipped => report.count("skipped_runs", 1),
+                Verdict::Differs(how) => report.problem_once(Problem::of_run(&run, how)),
+            }
+        }
+        Ok(())
+    }
+
+    /// Compares the runs that only the target's list, a schedule or another run names.
+    async fn compare_unlisted(&mut self, report: &mut Report) -> anyhow::Result<()> {
+        let (source, target) = (&self.migration.source, &self.migration.target);
+        let cut = if let Phase::Finished(cut) = self.phase { cut } else { i64::MAX };
+        let copies = runs::listed(target, target.open_runs_query().await?).try_filter_map(|info| {
+            let run = Some(runs::execution(&info))
+                .filter(|run| time_of(info.start_time) <= cut && !self.open.contains(&run.run_id));
+            std::future::ready(Ok(run))
+        });
+        let mut unlisted: Vec<_> = copies.try_collect().await?;
+        for id in schedules::ids(source).await? {
+            let actions =
+                schedules::describe(source, &id).await?.map(|it| it.info().recent_actions).unwrap_or_default();
+            actions
+                .into_iter()
+                .filter_map(|it| it.start_workflow_result)
+                .for_each(|run| self.met.references.add(&run.workflow_id, None));
+        }
+        loop {
+            self.compare(futures::stream::iter(unlisted).map(Ok), report).await?;
+            unlisted = self.met.references.follow(source, report).await?;
+            if unlisted.is_empty() {
+                return Ok(schedules::report_unlisted(source, &self.met.names.schedules, report).await?);
+            }
+        }
+    }
+}
+
+/// Returns whether an attempt that began at this time was given out after the hand-over.
+fn is_late(migration: &Migration, phase: Phase, started: Option<prost_types::Timestamp>) -> bool {
+    // The polls that an Everstep source had admitted end after the last pass has begun.
+    let margin =
+        if migration.source.is_everstep() { 2 * crate::to_everstep::SEALING_TIME.as_nanos() as i64 } else { 0 };
+    matches!(phase, Phase::Finished(cut) | Phase::Cut(cut) if time_of(started) > cut + margin)
+}
+
 async fn phase(migration: &Migration) -> anyhow::Result<Phase> {
     let target = &migration.target;
     let missing = || format!("{target} has no copy of the namespace {:?}", target.namespace);
@@ -105,7 +181,12 @@ async fn phase(migration: &Migration) -> anyhow::Result<Phase> {
     Ok(if is_copying { Phase::Copying } else { Phase::Finished(namespace.import_cut) })
 }
 
-async fn compare_run(migration: &Migration, phase: Phase, run: &WorkflowExecution) -> Result<Verdict, Failed> {
+async fn compare_run(
+    migration: &Migration,
+    phase: Phase,
+    run: &WorkflowExecution,
+    met: &mut Met,
+) -> Result<Verdict, Failed> {
     let (source, target) = (&migration.source, &migration.target);
     let Some(original) = runs::describe(source, run).await? else { return Ok(Verdict::Skipped) };
     let _memory = migration.memory.reserve(&original).await;
@@ -113,6 +194,10 @@ async fn compare_run(migration: &Migration, phase: Phase, run: &WorkflowExecutio
         return Ok(Verdict::Skipped);
     };
     let copy = runs::describe(target, run).await?;
+    met.is_open = original.is_open() || copy.as_ref().is_some_and(Described::is_open);
+    met.names.add_attributes(original.info.search_attributes.as_ref());
+    met.references = References::of(&original);
+    met.references.add_events(&original, &history);
     let moved = match phase {
         _ if copy.is_none() => 0,
         Phase::Copying | Phase::Finished(_) => {
@@ -134,7 +219,20 @@ async fn compare_run(migration: &Migration, phase: Phase, run: &WorkflowExecutio
             Verdict::Differs("the target does not have it".into())
         });
     };
-    if let Some(event) = later.iter().find(|event| !is_handed_over || events::is_from_outside(event)) {
+    if let Some(activity) =
+        original.rest.pending_activities.iter().find(|it| is_late(migration, phase, it.last_started_time))
+    {
+        return Ok(Verdict::Differs(format!(
+            "a worker has started its activity {:?} at the source after the hand-over",
+            activity.activity_id
+        )));
+    }
+    // An activity's Started event is written when the activity ends, which may be by a timeout long after the hand-over.
+    let is_used = |event: &HistoryEvent| match event.event_type() {
+        EventType::ActivityTaskStarted => is_late(migration, phase, event.event_time),
+        _ => events::is_from_outside(event),
+    };
+    if let Some(event) = later.iter().find(|event| !is_handed_over || is_used(event)) {
         let (id, kind) = (event.event_id, event.event_type());
         return Ok(Verdict::Differs(format!("the target lacks event {id} ({kind:?}) and what follows it")));
     }

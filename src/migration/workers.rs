@@ -23,7 +23,7 @@ use super::server::{Failed, Server};
 use super::{now, runs, settings, time_of};
 
 /// Longest time between two polls of an idle worker.
-const POLL_INTERVAL_MAX: i64 = 72 * SECOND;
+pub const POLL_INTERVAL_MAX: i64 = 72 * SECOND;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(4);
 /// Number of a queue's runs among which one is sought that can be queried.
 const CANDIDATES: i32 = 20;
@@ -70,11 +70,7 @@ impl<'s> Watch<'s> {
             .map(|name| async move { Ok::<_, anyhow::Error>((name, is_deserted(server, name).await?)) });
         let answers: Vec<_> = queries.buffer_unordered(runs::CONCURRENCY).try_collect().await?;
         for (kind, name, poller) in &doubtful {
-            let is_versioned = poller
-                .deployment_options
-                .as_ref()
-                .is_some_and(|options| options.worker_versioning_mode() == WorkerVersioningMode::Versioned);
-            if *kind == TaskQueueType::Workflow && !is_versioned && answers.contains(&(name, true)) {
+            if *kind == TaskQueueType::Workflow && !is_versioned(poller) && answers.contains(&(name, true)) {
                 self.gone.insert(poller.identity.clone());
             }
         }
@@ -118,6 +114,30 @@ impl<'s> Watch<'s> {
     }
 }
 
+#[expect(deprecated, reason = "workers with version sets say so in this field")]
+fn is_versioned(poller: &PollerInfo) -> bool {
+    poller.worker_version_capabilities.as_ref().is_some_and(|it| it.use_versioning)
+        || poller
+            .deployment_options
+            .as_ref()
+            .is_some_and(|it| it.worker_versioning_mode() == WorkerVersioningMode::Versioned)
+}
+
+/// Returns a present worker of which no query could tell that it has stopped, with its queue.
+pub async fn slow_to_rule_out(server: &Server, queues: &Queues) -> anyhow::Result<Option<(String, String)>> {
+    let mut present = Watch::new(server, i64::MAX).doubtful(queues).await?;
+    for (_, name) in queues.0.iter().filter(|(kind, _)| *kind == TaskQueueType::Workflow) {
+        let of_queue = present
+            .iter()
+            .filter(|(kind, queue, poller)| *kind == TaskQueueType::Workflow && queue == name && !is_versioned(poller));
+        let identities: BTreeSet<_> = of_queue.map(|(.., poller)| poller.identity.clone()).collect();
+        if !identities.is_empty() && run_to_query(server, name).await?.is_some() {
+            present.retain(|(.., poller)| !identities.contains(&poller.identity));
+        }
+    }
+    Ok(present.pop().map(|(_, queue, poller)| (poller.identity, queue)))
+}
+
 /// Returns whether a query has found no unversioned worker on a workflow task queue. Fails if a worker has answered it.
 async fn is_deserted(server: &Server, queue: &str) -> anyhow::Result<bool> {
     let Some(run) = run_to_query(server, queue).await? else { return Ok(false) };
@@ -139,7 +159,7 @@ async fn is_deserted(server: &Server, queue: &str) -> anyhow::Result<bool> {
 
 /// Finds a run whose queries go straight to the unversioned workers of a task queue.
 async fn run_to_query(server: &Server, queue: &str) -> Result<Option<WorkflowExecution>, Failed> {
-    if queue.contains(['\'', '\\']) {
+    if !server.has_queries || queue.contains(['\'', '\\']) {
         return Ok(None);
     }
     for status in ["Completed", "Running"] {

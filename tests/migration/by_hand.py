@@ -17,18 +17,29 @@ COMPLETE = Command(
 )
 
 
-async def run_task(client, queue, *commands):
-    poll = PollWorkflowTaskQueueRequest(namespace=client.namespace, task_queue=TaskQueue(name=queue), identity="me")
+async def run_task(client, queue, *commands, identity="me"):
+    """Temporal does not list a poller without an identity, so `finish` does not wait for it."""
+    poll = PollWorkflowTaskQueueRequest(namespace=client.namespace, task_queue=TaskQueue(name=queue), identity=identity)
     task = await client.workflow_service.poll_workflow_task_queue(poll, timeout=POLL_TIMEOUT)
     answer = RespondWorkflowTaskCompletedRequest(
         namespace=client.namespace, task_token=task.task_token, commands=commands
     )
     await client.workflow_service.respond_workflow_task_completed(answer)
+    return task
 
 
 async def take_activity(client, queue):
     poll = PollActivityTaskQueueRequest(namespace=client.namespace, task_queue=TaskQueue(name=queue), identity="me")
     return await client.workflow_service.poll_activity_task_queue(poll, timeout=POLL_TIMEOUT)
+
+
+def command(kind, **attributes):
+    return Command(command_type=f"COMMAND_TYPE_{kind.upper()}", **{f"{kind}_command_attributes": attributes})
+
+
+def schedule_activity(queue, **more):
+    options = {"activity_id": "1", "activity_type": {"name": "Pay"}, "start_to_close_timeout": {"seconds": 600}}
+    return command("schedule_activity_task", task_queue={"name": queue}, **options | more)
 
 
 def start_child(workflow_id, policy):

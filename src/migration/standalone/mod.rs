@@ -4,7 +4,9 @@ mod described;
 
 use bytes::Bytes;
 use futures::{stream, Stream, StreamExt, TryStreamExt};
-use proto::everstep::migration::v1::{standalone::Kind as Rows, standalone_ref::Kind, Standalone, StandaloneRef};
+use proto::everstep::migration::v1::standalone::Kind as Rows;
+use proto::everstep::migration::v1::standalone_ref::Kind;
+use proto::everstep::migration::v1::{Standalone, StandaloneRef};
 use proto::everstep::migration_service::v1::GetStandaloneRequest;
 use proto::temporal::api::enums::v1::{ActivityExecutionStatus, NexusOperationExecutionStatus};
 use proto::temporal::api::failure::v1::failure::FailureInfo;
@@ -14,6 +16,7 @@ use proto::Message;
 use super::report::{Problem, Report};
 use super::server::{Failed, Server};
 use super::time_of;
+use crate::version::Version;
 
 pub const KINDS: [Kind; 3] = [Kind::Activity, Kind::Operation, Kind::Batch];
 /// Number of them that are in memory at a time. Each may have several payloads of the largest size.
@@ -72,6 +75,7 @@ async fn page(
                 (all.collect(), page.next_page_token)
             })
         }
+        Kind::Batch if !server.has_queries => None,
         Kind::Batch => {
             let request = api::ListBatchOperationsRequest { namespace, page_size, next_page_token };
             server.call_if_offered(request).await?.map(|page| {
@@ -84,7 +88,9 @@ async fn page(
 
 /// Notes that the source has switched standalone activities off, which hides any that it has.
 pub async fn note_hidden(source: &Server, report: &mut Report) -> Result<(), Failed> {
-    if page(source, Kind::Activity, OPEN.into(), Bytes::new()).await?.is_none() {
+    if !source.version.is_before(Version::STANDALONE_ACTIVITIES)
+        && page(source, Kind::Activity, OPEN.into(), Bytes::new()).await?.is_none()
+    {
         report.note(format!("{source} does not list standalone activities; if it has any, they stay behind"));
     }
     Ok(())

@@ -11,23 +11,23 @@ use std::time::Duration;
 
 use anyhow::{bail, ensure};
 use futures::{Stream, StreamExt, TryStreamExt};
-use proto::everstep::migration::v1::{op::Kind, CopiedRun, FinishImport};
+use proto::everstep::migration::v1::op::Kind;
+use proto::everstep::migration::v1::{CopiedRun, FinishImport};
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::enums::v1::TaskQueueType;
-use statemachine::limits::Limits;
 use statemachine::tables::id_bytes;
 use tokio::time::{sleep, sleep_until, Instant};
 
 use super::run::{Copier, Outcome};
-use super::{
-    begin, claim, copier, is_final, namespace, require_movable, rewind, standalone, standing, with_copies, Standing,
-};
+use super::{begin, claim, copier, namespace, require_movable, rewind, standalone, standing, with_copies, Standing};
+use crate::lists::Pages;
 use crate::progress::Progress;
+use crate::references::References;
 use crate::report::{Problem, Report};
 use crate::server::Server;
 use crate::settings::{self, Names};
 use crate::workers::{Queues, Watch};
-use crate::{endpoints, now, owner, rfc3339, runs, Concessions, Migration};
+use crate::{endpoints, now, owner, runs, Concessions, Migration};
 
 /// How long the source is left alone before the last pass, so that the pass finds the clients that still use it.
 const QUIET_TIME: Duration = Duration::from_secs(5);
@@ -46,7 +46,7 @@ pub async fn finish(migration: &Arc<Migration>, concessions: Concessions) -> any
     let (started, mut report) = (Instant::now(), Report::default());
     let (source, target) = (&migration.source, &migration.target);
     let epoch = match standing(migration).await? {
-        (Standing::Finished(epoch), _) => epoch,
+        Standing::Finished(epoch) => epoch,
         unfinished => match hand_over(migration, unfinished, concessions, &mut report).await? {
             Some(epoch) => epoch,
             None => {
@@ -74,7 +74,7 @@ pub async fn finish(migration: &Arc<Migration>, concessions: Concessions) -> any
 /// Makes the last pass and finishes the import. Returns its epoch, or `None` if something is refused.
 async fn hand_over(
     migration: &Arc<Migration>,
-    (standing, limits): (Standing, Limits),
+    standing: Standing,
     concessions: Concessions,
     report: &mut Report,
 ) -> anyhow::Result<Option<i64>> {
@@ -86,7 +86,7 @@ async fn hand_over(
     // Nothing can use a sealed source, but requests that were under way may end after `began`.
     let quiet_since = if migration.source.is_everstep() { now() + SEALING_TIME.as_nanos() as i64 } else { began };
     let prepared =
-        prepare(&copier(migration, limits, Some(epoch), Some(quiet_since)), copied_until, concessions, report).await;
+        prepare(&copier(migration, Some(epoch), Some(quiet_since)).await?, copied_until, concessions, report).await;
     if !matches!(prepared, Ok(true)) {
         // The claim fails if another command has taken over, which then decides about the source.
         let reopened = async { claim(target, epoch, own).await.map(|_| owner::reopen(migration, epoch))?.await };
@@ -147,10 +147,9 @@ async fn prepare(
     let Found { mut names, refused_closed, .. } = found;
     settings::copy_search_attributes(migration, &names, report).await?;
     namespace::copy_deployments(copier, &mut names, report).await?;
+    super::report_the_rest(migration, &names, report).await?;
     settings::copy_queue_settings(migration, names, report).await?;
-    endpoints::check(migration, report).await?;
-    settings::report_denied(source, report);
-    let extra = target.count_runs("").await? - source.count_runs("").await?;
+    let extra = if source.has_queries { target.count_runs("").await? - source.count_runs("").await? } else { 0 };
     if extra > 0 {
         report.note(format!(
             "the target keeps about {extra} closed runs that the source has deleted since the last `copy`"
@@ -167,22 +166,30 @@ async fn last_pass(copier: &Arc<Copier>, copied_until: i64, report: &mut Report)
     let mut found = Found::default();
     let scheduled = namespace::copy_schedules(copier, &mut found.names, report).await?;
     let open = source.open_runs_query().await?;
-    let closed = format!("CloseTime >= '{}' AND ExecutionStatus != 'Running'", rfc3339(copied_until));
     let progress = Progress::new("read", source.count_runs(open).await?);
     let mut pass = Pass { copier, report, progress, counted: HashSet::new(), found };
     let seen = RefCell::new(HashSet::new());
-    for (server, query) in [(source, open), (target, target.open_runs_query().await?), (source, &closed)] {
-        pass.read_list(server, query, &seen).await?;
+    for pages in
+        [source.list_runs(open), target.list_runs(target.open_runs_query().await?), source.closed_since(copied_until)]
+    {
+        pass.read_list(pages, &seen).await?;
     }
     pass.found
         .again
         .extend(scheduled.into_iter().filter(|run| is_new(&seen, run)).map(|run| (run.workflow_id, run.run_id)));
     pass.settle(&seen).await?;
     // The lists have caught up by now.
-    for query in [open, &closed] {
-        pass.read_list(source, query, &seen).await?;
+    for pages in [source.list_runs(open), source.closed_since(copied_until)] {
+        pass.read_list(pages, &seen).await?;
     }
-    pass.settle(&seen).await?;
+    loop {
+        pass.settle(&seen).await?;
+        let unlisted = pass.found.references.follow(source, pass.report).await?;
+        if unlisted.is_empty() {
+            break;
+        }
+        pass.found.again.extend(unlisted.into_iter().map(|run| (run.workflow_id, run.run_id)));
+    }
     let (mut found, standalone) = (pass.found, standalone::copy_latest(copier, copied_until, report).await?);
     found.names.merge(standalone.names);
     found.queues.merge(standalone.queues);
@@ -206,6 +213,7 @@ struct Found {
     refused_closed: usize,
     names: Names,
     queues: Queues,
+    references: References,
 }
 
 struct Pass<'p> {
@@ -218,10 +226,13 @@ struct Pass<'p> {
 }
 
 impl Pass<'_> {
-    async fn read_list(&mut self, server: &Server, query: &str, seen: &Seen) -> anyhow::Result<()> {
-        let listed = with_copies(self.copier, server, query, |run| is_new(seen, run));
+    async fn read_list(&mut self, pages: Pages<'_>, seen: &Seen) -> anyhow::Result<()> {
+        let copier = self.copier;
+        let listed = with_copies(copier, pages, |run| is_new(seen, run));
         self.read(
-            listed.try_filter(|(_, copy)| std::future::ready(!is_final(copy))).map_ok(|(run, copy)| (run, Some(copy))),
+            listed
+                .try_filter(|(_, copy)| std::future::ready(!copier.is_final(copy)))
+                .map_ok(|(run, copy)| (run, Some(copy))),
             seen,
         )
         .await
@@ -280,10 +291,11 @@ impl Pass<'_> {
                     found.again.extend(again.map(|run| (run.workflow_id, run.run_id)));
                     found.names.merge(read.names);
                     found.queues.merge(read.queues);
+                    found.references.merge(read.references);
                 }
                 Outcome::Gone => {}
-                // The latest run of a workflow id is listed too, and refused under its own id then.
-                Outcome::Refused { .. } if run.run_id.is_empty() => {}
+                // The latest run of a workflow id is refused under its own id, once that is known.
+                Outcome::Refused { .. } if run.run_id.is_empty() => found.references.add(&run.workflow_id, None),
                 Outcome::Refused { reason, is_open } => {
                     self.copier.remove(&run).await?;
                     if found.refused.insert(run.clone()) {

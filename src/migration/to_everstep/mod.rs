@@ -1,6 +1,8 @@
 //! Moves a namespace into an Everstep cluster: `check` and `copy`, and in `cut` the last pass of `finish`.
 
 mod cut;
+mod forecast;
+mod last_outcome;
 mod namespace;
 pub(super) mod parts;
 mod rewind;
@@ -11,12 +13,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{bail, Context};
+use everstep_base::config::Config;
 use futures::{Stream, StreamExt, TryStreamExt};
-use proto::everstep::migration::v1::{op::Kind, BeginImport, Claim, CopiedRun, RecordCopy, UndoImport};
+use proto::everstep::migration::v1::op::Kind;
+use proto::everstep::migration::v1::{BeginImport, Claim, CopiedRun, RecordCopy, UndoImport};
 use proto::temporal::api::common::v1::WorkflowExecution;
 use statemachine::limits::Limits;
 use statemachine::op::NamespaceMetadata;
-use statemachine::state::{self, migration::Stage};
+use statemachine::state::migration::Stage;
+use statemachine::state::{self};
 use statemachine::time::MINUTE;
 
 pub(super) use self::cut::{finish, SEALING_TIME};
@@ -27,14 +32,15 @@ use super::report::{Problem, Report};
 use super::server::Server;
 use super::settings::{self, Names};
 use super::{endpoints, name_is_taken, now, owner, runs, Migration};
+use crate::lists::Pages;
+use crate::references::References;
+use crate::workers::Queues;
+use crate::{dropped, schedules, version};
 
 /// How long after a run has closed the source's lists may still lack it.
 const CLOSED_LAG_MAX: i64 = 5 * MINUTE;
 /// Requests per second that `finish` sends to the source by default.
 pub const FINISH_RATE: u32 = 2000;
-/// The part of the pause that does not depend on the number of runs: the last workflow tasks time out.
-const PAUSE_MIN: Duration = Duration::from_secs(12);
-
 /// Where the target stands with this migration.
 enum Standing {
     NotBegun,
@@ -43,11 +49,11 @@ enum Standing {
     Finished(i64),
 }
 
-async fn standing(migration: &Migration) -> anyhow::Result<(Standing, Limits)> {
+async fn standing(migration: &Migration) -> anyhow::Result<Standing> {
     let target = &migration.target;
     let answer = target.migration().await?;
-    let limits = Limits::from_proposal(answer.limits.as_ref());
-    let Some(namespace) = answer.namespace else { return Ok((Standing::NotBegun, limits)) };
+
+    let Some(namespace) = answer.namespace else { return Ok(Standing::NotBegun) };
     let stage = namespace.migration.map(|migration| migration.stage());
     let is_ours = namespace.id == migration.namespace_id() && namespace.import_epoch != 0;
     let source_epoch = match migration.source.is_everstep() {
@@ -58,15 +64,15 @@ async fn standing(migration: &Migration) -> anyhow::Result<(Standing, Limits)> {
         _ if is_ours && namespace.import_epoch == source_epoch => {
             bail!("the source and the target are the same cluster")
         }
-        Some(Stage::Copying) if is_ours => Ok((Standing::Copying(namespace.into()), limits)),
-        Some(Stage::Waking) | None if is_ours => Ok((Standing::Finished(namespace.import_epoch), limits)),
+        Some(Stage::Copying) if is_ours => Ok(Standing::Copying(namespace.into())),
+        Some(Stage::Waking) | None if is_ours => Ok(Standing::Finished(namespace.import_epoch)),
         _ => bail!(name_is_taken(target)),
     }
 }
 
 /// Returns the target's namespace, if its import has begun and is not finished.
 pub(super) async fn unfinished(migration: &Migration) -> anyhow::Result<state::Namespace> {
-    match standing(migration).await?.0 {
+    match standing(migration).await? {
         Standing::Copying(namespace) => Ok(*namespace),
         Standing::NotBegun => {
             bail!("{} has no import of the namespace {:?}", migration.target, migration.target.namespace)
@@ -79,8 +85,9 @@ fn finished(migration: &Migration) -> String {
     format!("the import is finished, and {} owns the namespace; `everstep export` moves it away", migration.target)
 }
 
-/// Fails if this target or another has taken over.
+/// Fails if the source is too old, or if this target or another has taken over.
 async fn require_movable(migration: &Migration, standing: Standing) -> anyhow::Result<()> {
+    version::require_supported(&migration.source)?;
     let own = match standing {
         Standing::NotBegun => None,
         Standing::Copying(namespace) => Some(namespace.import_epoch),
@@ -104,13 +111,32 @@ pub(super) async fn undo(migration: &Migration) -> anyhow::Result<bool> {
     Ok(is_open)
 }
 
-fn copier(migration: &Arc<Migration>, limits: Limits, epoch: Option<i64>, quiet_since: Option<i64>) -> Arc<Copier> {
+async fn copier(
+    migration: &Arc<Migration>,
+    epoch: Option<i64>,
+    quiet_since: Option<i64>,
+) -> anyhow::Result<Arc<Copier>> {
+    let answer = migration.target.migration().await?;
+    let (limits, mut config) =
+        (Limits::from_proposal(answer.limits.as_ref()), Config::with_live_values(&answer.settings));
+    // Earlier versions do not tell it, and refuse a message that is too large when they get it.
+    config.frontend.message_bytes_max =
+        Some(answer.message_bytes_max as usize).filter(|max| *max > 0).unwrap_or(usize::MAX);
+    let followed_until =
+        answer.namespace.and_then(|row| row.migration).unwrap_or_default().copied_until + CLOSED_LAG_MAX;
     let namespace = NamespaceMetadata {
         id: migration.namespace_id().into(),
         name: migration.source.namespace.clone(),
         ..Default::default()
     };
-    Arc::new(Copier { migration: migration.clone(), trial: Trial { namespace, limits }, epoch, quiet_since })
+    Ok(Arc::new(Copier {
+        migration: migration.clone(),
+        trial: Trial { namespace, limits },
+        config,
+        followed_until,
+        epoch,
+        quiet_since,
+    }))
 }
 
 /// Creates the target's namespace, or brings its settings up to date.
@@ -123,41 +149,40 @@ async fn begin(migration: &Migration) -> anyhow::Result<state::Namespace> {
 }
 
 pub(super) async fn check(migration: &Arc<Migration>) -> anyhow::Result<Report> {
-    let (standing, limits) = standing(migration).await?;
-    require_movable(migration, standing).await?;
-    let (copier, mut report) = (copier(migration, limits, None, None), Report::default());
-    let (mut names, describing) = copy_runs(&copier, "checked", &mut report).await?;
-    names.merge(standalone::copy_all(&copier, &mut report).await?.names);
-    namespace::copy_schedules(&copier, &mut names, &mut report).await?;
-    namespace::copy_deployments(&copier, &mut names, &mut report).await?;
-    let attributes = settings::search_attributes(&migration.source).await?.unwrap_or(names.attributes);
+    require_movable(migration, standing(migration).await?).await?;
+    let (copier, mut report) = (copier(migration, None, None).await?, Report::default());
+    let mut found = copy_runs(&copier, "checked", &mut report).await?;
+    copy_the_rest(&copier, &mut found, &mut report).await?;
+    let retention = migration.namespace.config.as_ref().and_then(|config| config.workflow_execution_retention_ttl);
+    if retention.and_then(|it| Duration::try_from(it).ok()).unwrap_or_default() < copier.config.limits.retention_min {
+        report.problem(Problem::new(
+            "namespace",
+            &migration.source.namespace,
+            "its retention is below limits.retention_min",
+        ));
+    }
+    forecast::report(&migration.source, &found, &mut report).await?;
+    let attributes = settings::search_attributes(&migration.source).await?.unwrap_or(found.names.attributes);
     report.count("search_attributes", attributes.len());
-    endpoints::check(migration, &mut report).await?;
-    settings::report_denied(&migration.source, &mut report);
+
     report.counts.remove("changed_runs");
-    let (open, all) = (report.counted("open_runs"), report.counted("open_runs") + report.counted("closed_runs"));
-    let each =
-        (describing.as_secs_f64() / all.max(1) as f64 / runs::CONCURRENCY as f64).max(1.0 / f64::from(FINISH_RATE));
-    report.count("expected_pause_seconds", PAUSE_MIN.as_secs() + (each * open as f64).ceil() as u64);
-    Ok(report.conclude("Everything can be moved.", "What is named above would be refused."))
+    let result = match report.counted("dropped_settings") {
+        0 => "Everything can be moved.",
+        _ => "All work can be moved, but not the settings that the notes name.",
+    };
+    Ok(report.conclude(result, "What is named above would be refused."))
 }
 
 pub(super) async fn copy(migration: &Arc<Migration>) -> anyhow::Result<Report> {
-    let (standing, limits) = standing(migration).await?;
-    require_movable(migration, standing).await?;
+    require_movable(migration, standing(migration).await?).await?;
     let (began, epoch) = (now(), begin(migration).await?.import_epoch);
-    let (copier, mut report) = (copier(migration, limits, Some(epoch), None), Report::default());
+    let (copier, mut report) = (copier(migration, Some(epoch), None).await?, Report::default());
     settings::copy_search_attributes(migration, &Names::default(), &mut report).await?;
     rewind::remove_lost(&copier, &mut report).await?;
-    let (mut names, _) = copy_runs(&copier, "copied", &mut report).await?;
+    let mut found = copy_runs(&copier, "copied", &mut report).await?;
+    copy_the_rest(&copier, &mut found, &mut report).await?;
     remove_deleted(&copier, &mut report).await?;
-    names.merge(standalone::copy_all(&copier, &mut report).await?.names);
-    settings::copy_search_attributes(migration, &names, &mut report).await?;
-    namespace::copy_schedules(&copier, &mut names, &mut report).await?;
-    namespace::copy_deployments(&copier, &mut names, &mut report).await?;
-    settings::copy_queue_settings(migration, names, &mut report).await?;
-    endpoints::check(migration, &mut report).await?;
-    settings::report_denied(&migration.source, &mut report);
+    settings::copy_queue_settings(migration, found.names, &mut report).await?;
     migration
         .target
         .change_import(epoch, Kind::RecordCopy(RecordCopy { copied_until: began - CLOSED_LAG_MAX }))
@@ -167,15 +192,43 @@ pub(super) async fn copy(migration: &Arc<Migration>) -> anyhow::Result<Report> {
         .conclude(format!("The copy is up to date. {next}"), "What is named above was refused. The rest is copied."))
 }
 
+/// Copies or tries all but the listed runs.
+async fn copy_the_rest(copier: &Arc<Copier>, found: &mut Copied, report: &mut Report) -> anyhow::Result<()> {
+    let (migration, standalone) = (&copier.migration, standalone::copy_all(copier, report).await?);
+    found.names.merge(standalone.names);
+    found.queues.merge(standalone.queues);
+    if copier.epoch.is_some() {
+        settings::copy_search_attributes(migration, &found.names, report).await?;
+    }
+    for run in namespace::copy_schedules(copier, &mut found.names, report).await? {
+        found.references.add(&run.workflow_id, None);
+    }
+    while let unlisted @ [_, ..] = found.references.follow(&migration.source, report).await?.as_slice() {
+        report.count("runs_found_by_reference", unlisted.len());
+        let all = futures::stream::iter(unlisted).map(|run| Ok((run.clone(), None)));
+        found.copy(copier, all, Progress::new("followed", unlisted.len() as i64), report).await?;
+    }
+    namespace::copy_deployments(copier, &mut found.names, report).await?;
+    report_the_rest(migration, &found.names, report).await
+}
+
+/// Reports what else stands in the way, or stays behind.
+async fn report_the_rest(migration: &Migration, names: &Names, report: &mut Report) -> anyhow::Result<()> {
+    version::report(&migration.source, report);
+    schedules::report_unlisted(&migration.source, &names.schedules, report).await?;
+    dropped::report(migration, &names.queues, report).await?;
+    endpoints::check(migration, report).await?;
+    settings::report_denied(&migration.source, report);
+    Ok(())
+}
+
 /// Returns the runs of a list that `is_wanted` accepts, each with the target's copy.
 fn with_copies<'s>(
     copier: &'s Copier,
-    server: &'s Server,
-    query: &'s str,
+    pages: Pages<'s>,
     mut is_wanted: impl FnMut(&WorkflowExecution) -> bool + 's,
 ) -> impl Stream<Item = anyhow::Result<(WorkflowExecution, CopiedRun)>> + 's {
-    let pages =
-        server.list_runs(query).map_ok(move |page| page.iter().map(runs::execution).filter(&mut is_wanted).collect());
+    let pages = pages.map_ok(move |page| page.iter().map(runs::execution).filter(&mut is_wanted).collect());
     let pages = pages.and_then(move |runs: Vec<_>| async move {
         let copies = copier.copies(&runs).await?;
         Ok(futures::stream::iter(runs.into_iter().zip(copies)).map(Ok))
@@ -183,36 +236,72 @@ fn with_copies<'s>(
     pages.map_err(anyhow::Error::new).try_flatten()
 }
 
-/// A closed run never changes, so its copy is read only once.
-fn is_final(copy: &CopiedRun) -> bool {
-    copy.digest != 0 && !copy.is_open
+/// What was learnt from copying runs.
+#[derive(Default)]
+struct Copied {
+    names: Names,
+    queues: Queues,
+    references: References,
+    /// The total time of describing them.
+    describing: Duration,
 }
 
-/// Copies all the source's runs. Returns the names that they use, and the total time of describing them.
-async fn copy_runs(copier: &Arc<Copier>, verb: &'static str, report: &mut Report) -> anyhow::Result<(Names, Duration)> {
-    let source = &copier.migration.source;
-    let mut progress = Progress::new(verb, source.count_runs("").await?);
-    let mut outcomes = runs::in_parallel(with_copies(copier, source, "", |_| true), |(run, copy)| {
-        let copier = copier.clone();
-        async move { Ok((if is_final(&copy) { None } else { Some(copier.run(&run, Some(copy)).await?) }, run)) }
-    });
-    let (mut names, mut describing) = (Names::default(), Duration::ZERO);
+/// Copies the runs that the source lists.
+async fn copy_runs(copier: &Arc<Copier>, verb: &'static str, report: &mut Report) -> anyhow::Result<Copied> {
+    let (source, mut found) = (&copier.migration.source, Copied::default());
     ["open_runs", "closed_runs", "changed_runs"].into_iter().for_each(|what| report.count(what, 0));
-    while let Some((outcome, run)) = outcomes.try_next().await? {
-        progress.advance();
-        match outcome {
-            None => report.count("closed_runs", 1),
-            Some(Outcome::Read(read)) => {
-                report.count(if read.is_open { "open_runs" } else { "closed_runs" }, 1);
-                report.count("changed_runs", read.has_changed);
-                describing += read.describing;
-                names.merge(read.names);
+    let listed = with_copies(copier, source.list_runs(""), |_| true).map_ok(|(run, copy)| (run, Some(copy)));
+    found.copy(copier, listed, Progress::new(verb, source.count_runs("").await?), report).await?;
+    Ok(found)
+}
+
+impl Copied {
+    async fn copy(
+        &mut self,
+        copier: &Arc<Copier>,
+        all: impl Stream<Item = anyhow::Result<(WorkflowExecution, Option<CopiedRun>)>>,
+        mut progress: Progress,
+        report: &mut Report,
+    ) -> anyhow::Result<()> {
+        let mut outcomes = runs::in_parallel(all, |(run, copy)| {
+            let (copier, is_final) = (copier.clone(), copy.as_ref().is_some_and(|copy| copier.is_final(copy)));
+            async move { Ok((if is_final { None } else { Some(copier.run(&run, copy).await?) }, run)) }
+        });
+        let mut needed = std::collections::BTreeMap::new();
+        while let Some((outcome, run)) = outcomes.try_next().await? {
+            progress.advance();
+            match outcome {
+                None => report.count("closed_runs", 1),
+                Some(Outcome::Read(read)) => {
+                    report.count(if read.is_open { "open_runs" } else { "closed_runs" }, 1);
+                    report.count("changed_runs", read.has_changed);
+                    self.describing += read.describing;
+                    self.names.merge(read.names);
+                    self.queues.merge(read.queues);
+                    self.references.merge(read.references);
+                    for excess in read.exceeded {
+                        needed
+                            .entry(excess.key)
+                            .and_modify(|most| *most = excess.needed.max(*most))
+                            .or_insert(excess.needed);
+                    }
+                }
+                Some(Outcome::Gone) => report.count("runs_deleted_at_the_source", 1),
+                Some(Outcome::Refused { reason, is_open }) => {
+                    if is_open {
+                        self.references.mark_as_read(&run.workflow_id);
+                    }
+                    report.problem(Problem::of_run(&run, reason));
+                }
             }
-            Some(Outcome::Gone) => report.count("runs_deleted_at_the_source", 1),
-            Some(Outcome::Refused { reason, .. }) => report.problem(Problem::of_run(&run, reason)),
         }
+        for (key, most) in needed {
+            report.dropped(format!(
+                "closed workflows have needed {key} of {most}; raise it, or new ones like them will fail"
+            ));
+        }
+        Ok(())
     }
-    Ok((names, describing))
 }
 
 /// Deletes the copies of runs that the source has deleted. That takes a request for each run, so it is done only if the

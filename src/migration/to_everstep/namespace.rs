@@ -1,19 +1,18 @@
 //! Copies a namespace's schedules and worker deployments.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use futures::{StreamExt, TryStreamExt};
 use proto::everstep::migration::v1::{PutSchedule, RemoveSchedule};
-use proto::everstep::migration_service::v1::{import_request::Item, ImportedDeployment};
-use proto::temporal::api::common::v1::{Payloads, WorkflowExecution};
-use proto::temporal::api::enums::v1::HistoryEventFilterType;
-use proto::temporal::api::failure::v1::Failure;
-use proto::temporal::api::history::v1::history_event::Attributes;
-use proto::temporal::api::workflowservice::v1::GetWorkflowExecutionHistoryRequest;
+use proto::everstep::migration_service::v1::import_request::Item;
+use proto::everstep::migration_service::v1::{GetMigrationRequest, ImportedDeployment};
+use proto::temporal::api::common::v1::WorkflowExecution;
 
 use super::run::Copier;
 use crate::report::{Problem, Report};
 use crate::runs;
 use crate::schedules::{self, Schedule};
-use crate::server::{Failed, Server};
+use crate::server::Failed;
 use crate::settings::{self, refusal, Names};
 
 /// Copies the schedules, and returns the workflows that they have started lately. For the cut, pauses them first.
@@ -28,13 +27,18 @@ pub async fn copy_schedules(
         ids.sort_unstable();
         ids.dedup();
     }
-    let copied =
-        futures::stream::iter(&ids).map(|id| async move { Ok::<_, Failed>((id, copy_schedule(copier, id).await?)) });
+    let attributes =
+        &settings::search_attributes(&copier.migration.source).await?.unwrap_or_else(|| names.attributes.clone());
+    let copied = futures::stream::iter(&ids)
+        .map(|id| async move { Ok::<_, Failed>((id, copy_schedule(copier, id, attributes).await?)) });
     let (mut copied, mut started) = (copied.buffer_unordered(runs::CONCURRENCY), Vec::new());
     report.counts.insert("schedules", 0);
     while let Some((id, copied)) = copied.try_next().await? {
         match copied {
-            Ok(Some(schedule)) => {
+            Ok(Some(Sent { schedule, lacks_outcome })) => {
+                if lacks_outcome {
+                    report.problem(Problem::new("schedule", id, "its latest workflow is gone, so its last result cannot be read, and the next workflow would get none"));
+                }
                 report.count("schedules", 1);
                 names.add_queue(schedule.task_queue());
                 if schedule.pause.is_some() && copier.quiet_since.is_none() {
@@ -54,8 +58,17 @@ pub async fn copy_schedules(
     Ok(started)
 }
 
+struct Sent {
+    schedule: Schedule,
+    lacks_outcome: bool,
+}
+
 /// Returns the schedule if the source has it, or the reason why it is refused.
-async fn copy_schedule(copier: &Copier, id: &str) -> Result<Result<Option<Schedule>, String>, Failed> {
+async fn copy_schedule(
+    copier: &Copier,
+    id: &str,
+    attributes: &BTreeMap<String, i32>,
+) -> Result<Result<Option<Sent>, String>, Failed> {
     let (source, is_cut) = (&copier.migration.source, copier.quiet_since.is_some());
     let copied = async {
         let read = if is_cut { schedules::pause(source, id).await? } else { schedules::describe(source, id).await? };
@@ -63,18 +76,29 @@ async fn copy_schedule(copier: &Copier, id: &str) -> Result<Result<Option<Schedu
         if is_cut && !source.is_everstep() {
             schedules::add_statuses(source, &mut schedule).await?;
         }
-        let (last_result, last_failure) = if is_cut { last_outcome(source, &schedule).await? } else { (None, None) };
+        let is_needed = is_cut || copier.epoch.is_none();
+        let outcome = if is_needed { super::last_outcome::of(source, id, &schedule).await? } else { None };
+        let (lacks_outcome, last) = (is_needed && outcome.is_none(), outcome.unwrap_or_default());
         let (described, taken_until) = (Some(Box::new(schedule.described.clone())), schedule.taken_until());
-        copier
-            .send(Item::Schedule(PutSchedule {
-                schedule_id: id.into(),
-                described,
-                taken_until,
-                last_result,
-                last_failure,
-            }))
-            .await?;
-        Ok::<_, Failed>(Some(schedule))
+        let put = PutSchedule {
+            schedule_id: id.into(),
+            described,
+            taken_until,
+            last_result: last.result,
+            last_failure: last.failure,
+        };
+        if copier.epoch.is_some() {
+            copier.send(Item::Schedule(put)).await?;
+        } else {
+            let trial = GetMigrationRequest {
+                namespace: source.namespace.clone(),
+                schedule: Some(put),
+                search_attributes: attributes.clone(),
+                ..Default::default()
+            };
+            copier.migration.target.call(trial).await?;
+        }
+        Ok::<_, Failed>(Some(Sent { schedule, lacks_outcome }))
     };
     let copied = match copied.await {
         Err(failed) if failed.is_about_item() => Err(failed.status.message().to_owned()),
@@ -84,36 +108,6 @@ async fn copy_schedule(copier: &Copier, id: &str) -> Result<Result<Option<Schedu
         refusal(copier.send(Item::RemovedSchedule(RemoveSchedule { schedule_id: id.into() })).await)?;
     }
     Ok(copied)
-}
-
-/// Returns the result and the failure that a schedule would pass to its next workflow: those that it passed to its latest
-/// one, unless that has closed since.
-async fn last_outcome(source: &Server, schedule: &Schedule) -> Result<(Option<Payloads>, Option<Failure>), Failed> {
-    let latest =
-        schedule.info().recent_actions.into_iter().filter_map(|action| action.start_workflow_result).next_back();
-    let Some(first_run) = latest else { return Ok((None, None)) };
-    let first_event = runs::history(source, &first_run, 1).await?.unwrap_or_default().pop();
-    let Some(Attributes::WorkflowExecutionStartedEventAttributes(started)) =
-        first_event.and_then(|event| event.attributes)
-    else {
-        return Ok((None, None));
-    };
-    let passed = (started.last_completion_result, started.continued_failure);
-    let Some(closed) = runs::latest_of_chain(source, &first_run).await?.filter(|run| !runs::is_open(run)) else {
-        return Ok(passed);
-    };
-    let request = GetWorkflowExecutionHistoryRequest {
-        namespace: source.namespace.clone(),
-        execution: closed.execution,
-        history_event_filter_type: HistoryEventFilterType::CloseEvent as i32,
-        ..Default::default()
-    };
-    let last_event = source.find(request).await?.and_then(|page| page.history?.events.pop());
-    Ok(match last_event.and_then(|event| event.attributes) {
-        Some(Attributes::WorkflowExecutionCompletedEventAttributes(completed)) => (completed.result, None),
-        Some(Attributes::WorkflowExecutionFailedEventAttributes(failed)) => (passed.0, failed.failure),
-        _ => passed,
-    })
 }
 
 pub async fn copy_deployments(copier: &Copier, names: &mut Names, report: &mut Report) -> anyhow::Result<()> {
@@ -131,6 +125,24 @@ pub async fn copy_deployments(copier: &Copier, names: &mut Names, report: &mut R
             .iter()
             .flat_map(|version| &version.task_queue_infos)
             .for_each(|queue| names.add_queue(&queue.name));
+        let limits = &copier.config.deployments;
+        let queues = import
+            .versions
+            .iter()
+            .map(|it| BTreeSet::from_iter(it.task_queue_infos.iter().map(|queue| &queue.name)).len());
+        for (key, needed, limit) in [
+            ("per_namespace", report.counted("worker_deployments") as usize, limits.per_namespace),
+            ("versions", import.versions.len(), limits.versions),
+            ("queues_per_version", queues.max().unwrap_or(0), limits.queues_per_version),
+        ] {
+            if needed > limit as usize {
+                report.problem(Problem::new(
+                    "worker deployment",
+                    &name,
+                    format!("it needs deployments.{key} of at least {needed}, and the target has {limit}"),
+                ));
+            }
+        }
         let sent = copier.send(Item::Deployment(ImportedDeployment { name: name.clone(), import: Some(import) })).await;
         refusal(sent)?.into_iter().for_each(|reason| report.problem(Problem::new("worker deployment", &name, reason)));
     }

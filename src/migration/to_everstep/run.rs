@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use everstep_base::config::Config;
 use proto::everstep::migration::v1::{CopiedRun, RemoveRun};
 use proto::everstep::migration_service::v1::import_request::Item;
 use proto::temporal::api::common::v1::WorkflowExecution;
@@ -14,6 +15,8 @@ use statemachine::time::{MINUTE, SECOND};
 use tokio::time::Instant;
 
 use super::parts::{parts, State, Trial};
+use crate::limits::{self, Excess};
+use crate::references::References;
 use crate::runs::{self, Described};
 use crate::server::Failed;
 use crate::settings::Names;
@@ -29,6 +32,10 @@ const ADMIN_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct Copier {
     pub migration: Arc<Migration>,
     pub trial: Trial,
+    /// The target's settings for the namespace.
+    pub config: Config,
+    /// When the last complete `copy` began. The references of runs that closed later may not have been followed.
+    pub followed_until: i64,
     /// The import to write to. `None`: runs are only tried.
     pub epoch: Option<i64>,
     /// When `finish` began, from which time on the source must have no workers and clients.
@@ -60,6 +67,18 @@ pub struct Read {
     pub names: Names,
     pub queues: Queues,
     pub describing: Duration,
+    pub references: References,
+    /// The limits that a closed run has exceeded, and that later runs are likely to exceed too.
+    pub exceeded: Vec<Excess>,
+}
+
+impl Read {
+    fn add_activity_queues<'q>(&mut self, all: impl IntoIterator<Item = &'q String>) {
+        for queue in all {
+            self.queues.add(TaskQueueType::Activity, queue);
+            self.names.add_queue(queue);
+        }
+    }
 }
 
 enum Stop {
@@ -119,6 +138,7 @@ impl Copier {
     fn summary(&self, run: &Described) -> Read {
         let mut read = Read { execution: run.execution.clone(), is_open: run.is_open(), ..Default::default() };
         read.is_unsettled = run.has_started_task();
+        read.references = References::of(run);
         read.names.add_queue(&run.info.task_queue);
         read.names.add_attributes(run.info.search_attributes.as_ref());
         let mut worked = vec![run.rest.pending_workflow_task.and_then(|task| task.started_time)];
@@ -126,9 +146,7 @@ impl Copier {
             read.queues.add(TaskQueueType::Workflow, &run.info.task_queue);
             for activity in &run.rest.pending_activities {
                 let queue = activity.activity_options.as_ref().and_then(|options| options.task_queue.as_ref());
-                let queue = queue.map_or(&run.info.task_queue, |queue| &queue.name);
-                read.queues.add(TaskQueueType::Activity, queue);
-                read.names.add_queue(queue);
+                read.add_activity_queues(queue.map(|queue| &queue.name));
                 worked.extend([activity.last_started_time, activity.last_heartbeat_time]);
             }
         }
@@ -145,7 +163,13 @@ impl Copier {
             None => self.copies(std::slice::from_ref(&run.execution)).await?.pop().unwrap_or_default(),
         };
         let mut state = State::of(run);
-        if known.history_length == state.history_length && known.digest != 0 {
+        // Temporal names the queues of pending activities only from 1.28 on. The copy has them from the history.
+        let lacks_queues = run.is_open()
+            && known.activity_queues.is_empty()
+            && run.rest.pending_activities.iter().any(|it| it.activity_options.is_none());
+        if known.history_length == state.history_length && known.digest != 0 && !lacks_queues {
+            self.hold_against_limits(run, &[], &mut read)?;
+            read.add_activity_queues(&known.activity_queues);
             read.is_unsettled |= known.awaits_replies;
             if !state.is_in(&known) {
                 self.send_parts(&run.execution, &[], &state).await?;
@@ -156,7 +180,11 @@ impl Copier {
         let Some(history) = runs::history(&migration.source, &run.execution, state.history_length).await? else {
             return Ok(None);
         };
-        read.is_unsettled |= self.trial.run(&run.execution, &history, &state).map_err(Stop::Refused)?.awaits_replies;
+        self.hold_against_limits(run, &history, &mut read)?;
+        let tried = self.trial.run(&run.execution, &history, &state).map_err(Stop::Refused)?;
+        read.is_unsettled |= tried.awaits_replies;
+        read.add_activity_queues(&tried.activity_queues);
+        read.references.add_events(run, &history);
         let last_known = usize::try_from(known.history_length - 1).ok().map(|at| history.get(at));
         if last_known.is_some_and(|event| event.is_none_or(|event| time_of(event.event_time) != known.last_event_time))
         {
@@ -177,6 +205,22 @@ impl Copier {
         }
         self.send_parts(&run.execution, new, &state).await?;
         Ok(Some(Read { has_changed: true, ..read }))
+    }
+
+    fn hold_against_limits(&self, run: &Described, history: &[HistoryEvent], read: &mut Read) -> Result<(), Stop> {
+        read.exceeded = limits::exceeded(run, history, &self.trial.limits, self.config.frontend.message_bytes_max);
+        let refusing = read.exceeded.iter().filter(|excess| run.is_open() || excess.key == limits::MESSAGE_KEY);
+        refusing
+            .map(Excess::to_string)
+            .reduce(|one, other| format!("{one}; {other}"))
+            .map_or(Ok(()), |reason| Err(Stop::Refused(reason)))
+    }
+
+    /// A closed run never changes, so its copy is read only once.
+    pub fn is_final(&self, copy: &CopiedRun) -> bool {
+        copy.digest != 0
+            && !copy.is_open
+            && (copy.last_event_time < self.followed_until || self.migration.source.is_everstep())
     }
 
     async fn send_parts(&self, run: &WorkflowExecution, events: &[HistoryEvent], state: &State) -> Result<(), Failed> {

@@ -6,7 +6,9 @@ use std::pin::pin;
 
 use anyhow::ensure;
 use futures::{Stream, StreamExt, TryStreamExt};
-use proto::everstep::migration::v1::{standalone::Kind as Rows, standalone_ref::Kind, Standalone, StandaloneRef};
+use proto::everstep::migration::v1::standalone::Kind as Rows;
+use proto::everstep::migration::v1::standalone_ref::Kind;
+use proto::everstep::migration::v1::{Standalone, StandaloneRef};
 use proto::everstep::migration_service::v1::import_request::Item;
 use proto::temporal::api::enums::v1::{CallbackState, TaskQueueType};
 use statemachine::migration::standalone::identify;
@@ -130,7 +132,7 @@ async fn copy_one(copier: &Copier, named: &StandaloneRef, listed_close_time: i64
         Ok(None) => Outcome::Gone,
         Ok(Some(copy)) => {
             let is_open = identify(&copy).is_none_or(|(_, close_time)| close_time == 0);
-            let reason = match obstacle(&copy).or_else(|| copier.trial.standalone(&copy).err()) {
+            let reason = match obstacle(copier, &copy).or_else(|| copier.trial.standalone(&copy).err()) {
                 None => refusal(copier.send(Item::Standalone(copy.clone())).await)?,
                 reason => reason,
             };
@@ -141,7 +143,17 @@ async fn copy_one(copier: &Copier, named: &StandaloneRef, listed_close_time: i64
     refusal(copier.send(Item::RemovedStandalone(named.clone())).await).map(|_| outcome)
 }
 
-fn obstacle(copy: &Standalone) -> Option<String> {
+fn obstacle(copier: &Copier, copy: &Standalone) -> Option<String> {
+    if let Some(Rows::Activity(rows)) =
+        copy.kind.as_ref().filter(|_| identify(copy).is_some_and(|(_, closed)| closed == 0))
+    {
+        let input = rows.definition.as_ref().and_then(|it| it.scheduled.as_ref()?.input.as_ref());
+        let details = rows.activity.as_ref().and_then(|it| it.heartbeat_details.as_ref());
+        let bytes = input.into_iter().chain(details).map(proto::Message::encoded_len).max();
+        if let Some(bytes) = bytes.filter(|bytes| *bytes > copier.trial.limits.blob_bytes) {
+            return Some(format!("it needs limits.blob_bytes of at least {bytes}"));
+        }
+    }
     let mut waiting = callbacks::of_standalone(copy).iter().filter(|row| row.state() == CallbackState::Standby);
     waiting.any(|row| callbacks::calls_source(row.callback.as_ref())).then(|| "a Nexus operation waits for it".into())
 }

@@ -8,6 +8,7 @@ mod deployments;
 mod orphans;
 mod run;
 mod survey;
+mod trial;
 
 use std::collections::HashSet;
 use std::future::ready;
@@ -127,6 +128,7 @@ pub(super) async fn check(migration: &Arc<Migration>) -> anyhow::Result<Report> 
     survey::obstacle_of_target(&migration.target).await.into_iter().for_each(|obstacle| report.problem(obstacle));
     survey::open_runs(migration, &mut report).await?.add_notes(&mut report);
     report.count("closed_runs", migration.source.count_runs("").await? - report.counted("open_runs"));
+    trial::all(migration, "", None, &mut report).await?;
     survey::the_rest(migration, &mut report).await?;
     Ok(report.conclude(
         "Everything can be moved, with the losses that the notes name.",
@@ -222,7 +224,7 @@ pub(super) async fn finish(migration: &Arc<Migration>, concessions: Concessions)
     let cut = match created.cut {
         Some(cut) => cut,
         None => {
-            let prepared = prepare(migration, created.successor(), concessions, &mut report).await;
+            let prepared = prepare(migration, &created, concessions, &mut report).await;
             if !matches!(prepared, Ok(Some(_))) {
                 owner::reopen(migration, created.successor()).await?;
             }
@@ -284,11 +286,18 @@ pub(super) async fn finish(migration: &Arc<Migration>, concessions: Concessions)
 /// given up.
 async fn prepare(
     migration: &Arc<Migration>,
-    successor: i64,
+    created: &Created,
     concessions: Concessions,
     report: &mut Report,
 ) -> anyhow::Result<Option<i64>> {
     let (source, target) = (&migration.source, &migration.target);
+    let (successor, unsent) =
+        (created.successor(), format!("CloseTime IS NULL OR CloseTime >= '{}'", rfc3339(created.copied_until)));
+    trial::all(migration, &unsent, Some(created.target.clone()), report).await?;
+    if report.problem_count > 0 && !concessions.leave_refused {
+        return Ok(None);
+    }
+    crate::dropped::report(migration, &Default::default(), report).await?;
     deployments::register_versions(migration, report).await?;
     owner::seal(source, successor, false).await?;
     for id in schedules::ids(source).await? {

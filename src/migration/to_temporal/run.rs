@@ -2,10 +2,10 @@
 
 use proto::temporal::api::common::v1::{DataBlob, WorkflowExecution};
 use proto::temporal::api::enums::v1::{CallbackState, EncodingType, EventType, WorkflowExecutionStatus};
-use proto::temporal::api::history::v1::{
-    history_event::Attributes, History, HistoryEvent, WorkflowExecutionStartedEventAttributes as Started,
-};
-use proto::temporal::server::api::adminservice::v1::{versions::Item, ImportWorkflowExecutionRequest, Versions};
+use proto::temporal::api::history::v1::history_event::Attributes;
+use proto::temporal::api::history::v1::{History, HistoryEvent, WorkflowExecutionStartedEventAttributes as Started};
+use proto::temporal::server::api::adminservice::v1::versions::Item;
+use proto::temporal::server::api::adminservice::v1::{ImportWorkflowExecutionRequest, Versions};
 use proto::Message;
 use statemachine::migration::update_of;
 
@@ -62,7 +62,7 @@ pub async fn export(
             follow_resets(&migration.source, run, started).await?;
         }
         adapt(&mut history, migration.namespace_id(), target, is_open);
-        send(migration, run, &history).await.map(|()| Exported::Now)
+        migration.target.call(send(migration, run, &history).await?).await.map(|_| Exported::Now)
     };
     match exported.await {
         Err(failed) if failed.status.message().contains("global namespace mode") => Err(anyhow::Error::new(failed)
@@ -123,7 +123,23 @@ fn adapt(history: &mut [HistoryEvent], namespace_id: &str, target: &Target, is_o
     }
 }
 
-async fn send(migration: &Migration, run: &WorkflowExecution, history: &[HistoryEvent]) -> Result<(), Failed> {
+/// Lets Temporal rebuild an open run, without creating it.
+pub async fn rehearse(
+    migration: &Migration,
+    target: &Target,
+    run: &WorkflowExecution,
+    mut history: Vec<HistoryEvent>,
+) -> Result<(), Failed> {
+    adapt(&mut history, migration.namespace_id(), target, true);
+    send(migration, run, &history).await.map(drop)
+}
+
+/// Sends a history, and returns the request that creates the run.
+async fn send(
+    migration: &Migration,
+    run: &WorkflowExecution,
+    history: &[HistoryEvent],
+) -> Result<ImportWorkflowExecutionRequest, Failed> {
     // Temporal resets a run only to the end of a batch.
     let batches = groups(history, Message::encoded_len, |event| event.event_type() == EventType::WorkflowTaskStarted);
     let last = history.last().map(|last| Item { event_id: last.event_id, version: last.version });
@@ -135,15 +151,14 @@ async fn send(migration: &Migration, run: &WorkflowExecution, history: &[History
     };
     let batches: Vec<_> = batches.into_iter().map(|events| History::from(events.to_vec()).encode_to_vec()).collect();
     let mut batches = batches.into_iter().peekable();
-    loop {
+    while batches.peek().is_some() {
         let mut bytes = 0;
         while let Some(batch) = batches.next_if(|batch| bytes == 0 || bytes + batch.len() <= REQUEST_BYTES) {
             bytes += batch.len();
             request.history_batches.push(DataBlob { encoding_type: EncodingType::Proto3 as i32, data: batch.into() });
         }
         request.token = migration.target.call(request.clone()).await?.token;
-        if std::mem::take(&mut request.history_batches).is_empty() {
-            return Ok(());
-        }
+        request.history_batches.clear();
     }
+    Ok(request)
 }

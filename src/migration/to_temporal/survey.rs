@@ -22,7 +22,7 @@ const SETTLING_MAX: Duration = Duration::from_secs(150);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// A namespace that every Temporal server has.
-const SYSTEM_NAMESPACE: &str = "temporal-system";
+pub const SYSTEM_NAMESPACE: &str = "temporal-system";
 
 /// What the source's open runs have that no event describes.
 #[derive(Default)]
@@ -105,13 +105,17 @@ pub async fn open_runs(migration: &Arc<Migration>, report: &mut Report) -> anyho
             async move {
                 let awaits_replies =
                     migration.source.copies(std::slice::from_ref(&run)).await?.iter().any(|copy| copy.awaits_replies);
-                Ok((runs::describe(&migration.source, &run).await?, awaits_replies))
+                let Some(run) = runs::describe(&migration.source, &run).await?.filter(Described::is_open) else {
+                    return Ok(None);
+                };
+                Ok(Some((super::trial::expired_activity(&migration, &run).await?, run, awaits_replies)))
             }
         });
     let mut survey = Survey::default();
     report.count("open_runs", 0);
-    while let Some((run, awaits_replies)) = described.try_next().await? {
-        let Some(run) = run.filter(Described::is_open) else { continue };
+    while let Some(found) = described.try_next().await? {
+        let Some((expired, run, awaits_replies)) = found else { continue };
+        expired.into_iter().for_each(|reason| report.problem(Problem::of_run(&run.execution, reason)));
         report.count("open_runs", 1);
         match super::run::obstacle(migration, &run) {
             Some(reason) => report.problem(Problem::of_run(&run.execution, reason)),
@@ -153,5 +157,6 @@ pub async fn the_rest(migration: &Migration, report: &mut Report) -> anyhow::Res
     }
     report.count("search_attributes", settings::search_attributes(source).await?.unwrap_or_default().len());
     endpoints::check(migration, report).await?;
+    crate::dropped::report(migration, &Default::default(), report).await?;
     standalone::report_unmoved(source, report).await
 }

@@ -1,0 +1,79 @@
+//! Names the settings of the source that the target will not have.
+
+use std::collections::BTreeSet;
+
+use everstep_base::config::live::Key;
+use everstep_base::config::Config;
+use futures::{StreamExt, TryStreamExt};
+use proto::temporal::api::enums::v1::ArchivalState;
+use proto::temporal::api::workflowservice::v1 as api;
+
+use crate::report::Problem;
+use crate::server::Failed;
+use crate::{runs, Migration, Report, Server};
+
+pub async fn report(migration: &Migration, queues: &BTreeSet<String>, report: &mut Report) -> anyhow::Result<()> {
+    if migration.source.is_everstep() {
+        return of_everstep(migration, report).await;
+    }
+    let (source, described) = (&migration.source, &migration.namespace);
+    let config = described.config.clone().unwrap_or_default();
+    for (what, state, uri) in [
+        ("histories", config.history_archival_state(), &config.history_archival_uri),
+        ("visibility records", config.visibility_archival_state(), &config.visibility_archival_uri),
+    ] {
+        if state == ArchivalState::Enabled {
+            report.dropped(format!("the archival of {what} to {uri:?} ends: Everstep deletes closed workflows when their retention is over. Keep the archive; `import files` reads its histories"));
+        }
+    }
+    if described.replication_config.as_ref().is_some_and(|config| config.clusters.len() > 1) {
+        report.dropped("the replication to other Temporal clusters ends; Everstep has standby clusters instead");
+    }
+    let rules = source
+        .call_if_possible(api::ListWorkflowRulesRequest { namespace: source.namespace.clone(), ..Default::default() });
+    for rule in rules.await?.unwrap_or_default().rules {
+        report.dropped(format!("the workflow rule {:?} is dropped", rule.spec.unwrap_or_default().id));
+    }
+    report.note("Temporal does not tell its dynamic configuration: bring it along with `everstep config import`");
+    let versioned = futures::stream::iter(queues)
+        .map(|name| async move { Ok::<_, Failed>(has_build_ids(source, name).await?.then_some(name)) });
+    for name in versioned.buffer_unordered(runs::CONCURRENCY).try_collect::<Vec<_>>().await?.into_iter().flatten() {
+        let reason = "it has version sets or build id rules; Everstep would give its tasks to workers of any build";
+        report.problem_once(Problem::new("task queue", name, reason));
+    }
+    Ok(())
+}
+
+async fn has_build_ids(source: &Server, queue: &str) -> Result<bool, Failed> {
+    let (namespace, task_queue) = (source.namespace.clone(), queue.to_owned());
+    let sets = api::GetWorkerBuildIdCompatibilityRequest {
+        namespace: namespace.clone(),
+        task_queue: task_queue.clone(),
+        max_sets: 1,
+    };
+    let rules = api::GetWorkerVersioningRulesRequest { namespace, task_queue };
+    let (sets, rules) = tokio::try_join!(source.call_if_possible(sets), source.call_if_possible(rules))?;
+    Ok(sets.is_some_and(|it| !it.major_version_sets.is_empty())
+        || rules.is_some_and(|it| !it.assignment_rules.is_empty()))
+}
+
+async fn of_everstep(migration: &Migration, report: &mut Report) -> anyhow::Result<()> {
+    let (own, target) = (migration.source.migration().await?, &migration.target);
+    if own.namespace.is_some_and(|namespace| namespace.limits.is_some()) {
+        report.dropped("the namespace's quotas stay behind");
+    }
+    let others = if target.is_everstep() { target.migration().await?.settings } else { Default::default() };
+    let configs = [own.settings, others].map(|values| Config::with_live_values(&values));
+    for key in Key::ALL {
+        let (name, [here, there]) = (key.name(), configs.each_ref().map(|config| key.get(config)));
+        if here != there {
+            let there = if target.is_everstep() {
+                format!("the target has {there}")
+            } else {
+                "set its counterpart on Temporal".into()
+            };
+            report.dropped(format!("the setting {name} = {here} stays behind: {there}"));
+        }
+    }
+    Ok(())
+}

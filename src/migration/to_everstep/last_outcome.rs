@@ -1,0 +1,88 @@
+//! Finds the result and the failure that a schedule would pass to its next workflow. No description has them.
+
+use proto::everstep::migration::v1::LastOutcome;
+use proto::everstep::migration_service::v1::GetMigrationRequest;
+use proto::temporal::api::common::v1::{Payloads, WorkflowExecution};
+use proto::temporal::api::enums::v1::HistoryEventFilterType;
+use proto::temporal::api::history::v1::history_event::Attributes;
+use proto::temporal::api::workflowservice::v1::GetWorkflowExecutionHistoryRequest;
+use proto::temporal::server::api::adminservice::v1::{StartScheduleArgs, WatchWorkflowResponse};
+use proto::Message;
+
+use crate::schedules::Schedule;
+use crate::server::Failed;
+use crate::{runs, Server};
+
+/// Returns `None` if they cannot be found.
+pub async fn of(source: &Server, id: &str, schedule: &Schedule) -> Result<Option<LastOutcome>, Failed> {
+    let latest =
+        schedule.info().recent_actions.into_iter().filter_map(|action| action.start_workflow_result).next_back();
+    let Some(first_run) = latest else { return Ok(Some(LastOutcome::default())) };
+    let passed = match runs::started(source, &first_run).await? {
+        Some(started) => {
+            Some(LastOutcome { result: started.last_completion_result, failure: started.continued_failure })
+        }
+        None if source.is_everstep() => {
+            let request = GetMigrationRequest {
+                namespace: source.namespace.clone(),
+                last_outcome_of: id.into(),
+                ..Default::default()
+            };
+            source.call(request).await?.last_outcome
+        }
+        None => match in_scheduler(source, id).await {
+            Err(failed) if failed.is_about_item() => None,
+            found => found?,
+        },
+    };
+    let Some(closed) = runs::latest_of_chain(source, &first_run).await?.filter(|run| !runs::is_open(run)) else {
+        return Ok(passed);
+    };
+    let request = GetWorkflowExecutionHistoryRequest {
+        namespace: source.namespace.clone(),
+        execution: closed.execution,
+        history_event_filter_type: HistoryEventFilterType::CloseEvent as i32,
+        ..Default::default()
+    };
+    let last_event = source.find(request).await?.and_then(|page| page.history?.events.pop());
+    Ok(match last_event.and_then(|event| event.attributes) {
+        Some(Attributes::WorkflowExecutionCompletedEventAttributes(completed)) => {
+            Some(LastOutcome { result: completed.result, failure: None })
+        }
+        Some(Attributes::WorkflowExecutionFailedEventAttributes(failed)) => {
+            passed.map(|passed| LastOutcome { failure: failed.failure, ..passed })
+        }
+        _ => passed,
+    })
+}
+
+/// Reads the workflow with which Temporal runs a schedule. Its input has the state of its previous run, and the results of
+/// its activities tell how workflows have ended since.
+async fn in_scheduler(source: &Server, id: &str) -> Result<Option<LastOutcome>, Failed> {
+    let scheduler = WorkflowExecution { workflow_id: format!("temporal-sys-scheduler:{id}"), run_id: String::new() };
+    let mut last = None;
+    for event in runs::history(source, &scheduler, i64::MAX).await?.unwrap_or_default() {
+        let payloads = match event.attributes {
+            Some(Attributes::WorkflowExecutionStartedEventAttributes(a)) => a.input,
+            Some(Attributes::ActivityTaskCompletedEventAttributes(a)) => a.result,
+            Some(Attributes::MarkerRecordedEventAttributes(mut a)) => a.details.remove("result"),
+            _ => None,
+        };
+        if let Some(StartScheduleArgs { state: Some(state) }) = decode(payloads.as_ref()) {
+            last = Some(LastOutcome { result: state.last_completion_result, failure: state.continued_failure });
+        }
+        if let Some((last, WatchWorkflowResponse { result, failure })) = last.as_mut().zip(decode(payloads.as_ref())) {
+            if result.is_some() || failure.is_some() {
+                *last = LastOutcome { result: result.or(last.result.take()), failure };
+            }
+        }
+    }
+    Ok(last)
+}
+
+fn decode<M: Message + prost::Name + Default>(payloads: Option<&Payloads>) -> Option<M> {
+    let payload = payloads?.payloads.first()?;
+    let is_it = payload.metadata.get("messageType")?.ends_with(M::NAME.as_bytes())
+        && payload.metadata.get("encoding")? == "binary/protobuf";
+    is_it.then(|| <M as Message>::decode(payload.data.clone()).ok())?
+}

@@ -1,0 +1,160 @@
+//! Finds out before the cut which runs and schedules Temporal would refuse or fail.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use futures::TryStreamExt;
+use proto::temporal::api::common::v1::{SearchAttributes, WorkflowExecution};
+use proto::temporal::api::history::v1::history_event::Attributes;
+use proto::temporal::api::history::v1::HistoryEvent;
+use proto::temporal::api::schedule::v1::schedule_action::Action;
+use proto::temporal::api::workflowservice::v1::DescribeNamespaceRequest;
+use proto::Message;
+use statemachine::limits::Limits;
+use statemachine::time::{nanos_or_zero, SECOND};
+
+use super::run::{self, Target};
+use super::survey::SYSTEM_NAMESPACE;
+use crate::limits::{self, Excess};
+use crate::progress::Progress;
+use crate::report::Problem;
+use crate::runs::{self, Described};
+use crate::server::Failed;
+use crate::{events, now, schedules, settings, time_of, Migration, Report};
+
+/// The time from the cut until workers poll Temporal, for which an activity must be able to wait.
+const ARRIVAL_TIME: i64 = 30 * SECOND;
+/// The largest request that Temporal's frontend takes. No setting raises it.
+const MESSAGE_BYTES_MAX: usize = 4 << 20;
+
+struct Trial {
+    migration: Arc<Migration>,
+    target: Option<Target>,
+    attributes: BTreeMap<String, i32>,
+    /// Temporal's limit for payloads, if it tells it. It tells no other.
+    blob_bytes: Option<usize>,
+}
+
+/// Tries the schedules, and the runs that match a query. With a `target`, Temporal itself rebuilds each open run, without
+/// creating it.
+pub async fn all(
+    migration: &Arc<Migration>,
+    query: &str,
+    target: Option<Target>,
+    report: &mut Report,
+) -> anyhow::Result<()> {
+    let source = &migration.source;
+    let described = match migration.target.describe_namespace().await? {
+        None => {
+            migration
+                .target
+                .call_if_possible(DescribeNamespaceRequest { namespace: SYSTEM_NAMESPACE.into(), ..Default::default() })
+                .await?
+        }
+        own => own,
+    };
+    let blob_bytes = described
+        .and_then(|it| it.namespace_info?.limits)
+        .map(|it| it.blob_size_limit_error as usize)
+        .filter(|bytes| *bytes > 0);
+    let attributes = settings::search_attributes(source).await?.unwrap_or_default();
+    let trial = Arc::new(Trial { migration: migration.clone(), target, attributes, blob_bytes });
+    let mut progress = Progress::new("tried", source.count_runs(query).await?);
+    let mut tried = runs::in_parallel(runs::listed(source, query), |info| {
+        let (trial, run) = (trial.clone(), runs::execution(&info));
+        async move { Ok((trial.run(&run).await?, run)) }
+    });
+    while let Some((tried, run)) = tried.try_next().await? {
+        progress.advance();
+        match tried {
+Ok(exceeded) => exceeded.iter().for_each(|Excess { key, .. }| report.note(format!("open workflows exceed Temporal's default for {key}: raise its counterpart there, or they will fail"))),
+Err(reason) => report.problem(Problem::of_run(&run, reason)),
+}
+    }
+    for id in schedules::ids(source).await? {
+        let Some(schedule) = schedules::describe(source, &id).await?.map(|it| it.described) else { continue };
+        let is_large =
+            schedule.schedule.as_ref().map_or(0, Message::encoded_len) > blob_bytes.unwrap_or(MESSAGE_BYTES_MAX);
+        let of_workflow = schedule
+            .schedule
+            .and_then(|it| it.action?.action)
+            .and_then(|Action::StartWorkflow(it)| it.search_attributes);
+        let unknown =
+            schedule.search_attributes.iter().chain(&of_workflow).find_map(|all| trial.unknown_attribute(all));
+        let reason = unknown.or_else(|| is_large.then(|| "it exceeds Temporal's limit.blobSize.error".into()));
+        reason.into_iter().for_each(|reason| report.problem(Problem::new("schedule", &id, reason)));
+    }
+    Ok(())
+}
+
+impl Trial {
+    fn unknown_attribute(&self, all: &SearchAttributes) -> Option<String> {
+        let name =
+            all.indexed_fields.keys().find(|name| settings::is_custom(name) && !self.attributes.contains_key(*name))?;
+        Some(format!(
+            "it uses the removed search attribute {name:?}, which Temporal would refuse; create the attribute again"
+        ))
+    }
+
+    /// Returns the default limits that an open run exceeds, or the reason why the run is refused.
+    async fn run(&self, run: &WorkflowExecution) -> Result<Result<Vec<Excess>, String>, Failed> {
+        let migration = &self.migration;
+        let described = runs::describe(&migration.source, run).await?;
+        // The survey reports obstacles.
+        let Some(described) = described.filter(|it| run::obstacle(migration, it).is_none()) else {
+            return Ok(Ok(Vec::new()));
+        };
+        let _memory = migration.memory.reserve(&described).await;
+        let mut history =
+            runs::history(&migration.source, run, described.info.history_length).await?.unwrap_or_default();
+        if let Some(reason) =
+            history.iter_mut().filter_map(events::search_attributes).find_map(|all| self.unknown_attribute(all))
+        {
+            return Ok(Err(reason));
+        }
+        let limits =
+            Limits { blob_bytes: self.blob_bytes.unwrap_or(Limits::default().blob_bytes), ..Limits::default() };
+        let mut exceeded = limits::exceeded(&described, &history, &limits, MESSAGE_BYTES_MAX);
+        exceeded.retain(|it| described.is_open() || it.key == limits::MESSAGE_KEY);
+        let is_certain = |it: &&Excess| {
+            it.key == limits::MESSAGE_KEY || (it.key == limits::PAYLOAD_KEY && self.blob_bytes.is_some())
+        };
+        if let Some(Excess { needed, .. }) = exceeded.iter().find(is_certain) {
+            return Ok(Err(format!(
+                "its payload of {needed} bytes exceeds Temporal's limit.blobSize.error, or its largest request"
+            )));
+        }
+        if let Some(target) = self.target.as_ref().filter(|_| described.is_open() && !history.is_empty()) {
+            if let Some(reason) = settings::refusal(run::rehearse(migration, target, run, history).await)? {
+                return Ok(Err(reason));
+            }
+        }
+        Ok(Ok(exceeded))
+    }
+}
+
+/// Returns why a pending activity would fail on arrival. Temporal counts its timeouts from its Scheduled event, whatever
+/// attempts, pauses and changes of options have followed.
+pub async fn expired_activity(migration: &Migration, run: &Described) -> Result<Option<String>, Failed> {
+    let pending: HashMap<_, _> = run.rest.pending_activities.iter().map(|it| (&it.activity_id, it)).collect();
+    if pending.is_empty() {
+        return Ok(None);
+    }
+    let _memory = migration.memory.reserve(run).await;
+    let history = runs::history(&migration.source, &run.execution, run.info.history_length).await?.unwrap_or_default();
+    let scheduled = |event: HistoryEvent| match event.attributes? {
+        Attributes::ActivityTaskScheduledEventAttributes(a) => {
+            Some((a.activity_id.clone(), (time_of(event.event_time), a)))
+        }
+        _ => None,
+    };
+    let latest: BTreeMap<_, _> = history.into_iter().filter_map(scheduled).collect();
+    Ok(latest.iter().find_map(|(id, (time, a))| {
+let present = pending.get(id)?.activity_options.as_ref().map_or(a.schedule_to_close_timeout, |it| it.schedule_to_close_timeout);
+// A timeout that ends the activity at the source too is no loss.
+let is_lost = |timeout: i64| timeout > 0 && timeout != nanos_or_zero(present.as_ref()) && time.saturating_add(timeout) < now() + ARRIVAL_TIME;
+let timeouts = [("schedule-to-close", a.schedule_to_close_timeout), ("schedule-to-start", a.schedule_to_start_timeout)];
+let (kind, _) = timeouts.into_iter().find(|(_, timeout)| is_lost(nanos_or_zero(timeout.as_ref())))?;
+Some(format!("its activity {id:?} would fail on Temporal, which counts the {kind} timeout from the first attempt; let the activity end"))
+}))
+}

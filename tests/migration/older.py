@@ -1,0 +1,60 @@
+"""A relay in front of Temporal that answers like version 1.20 with standard visibility."""
+
+import concurrent.futures
+import contextlib
+
+import grpc
+from temporalio.api.workflowservice import v1 as api
+
+NEED_ADVANCED_VISIBILITY = {"CountWorkflowExecutions", "ListWorkflowExecutions", "ListBatchOperations"}
+NEWER_CALLS = ("Nexus", "ActivityExecution", "Deployment", "Versioning", "WorkflowRules")
+NEWER_FIELDS = {
+    "DescribeWorkflowExecutionResponse": ["workflow_extended_info"],
+    "WorkflowExecutionInfo": ["first_run_id", "root_execution", "execution_duration"],
+    "PendingActivityInfo": ["activity_options", "next_attempt_schedule_time", "last_attempt_complete_time"],
+    "WorkflowExecutionStartedEventAttributes": ["workflow_id", "root_workflow_execution"],
+    "ScheduleInfo": ["buffer_size"],
+    "ScheduleActionResult": ["start_workflow_status"],
+}
+
+
+def omit_newer_fields(message):
+    for name in NEWER_FIELDS.get(message.DESCRIPTOR.name, []):
+        message.ClearField(name)
+    for field, value in message.ListFields():
+        if field.message_type and not field.message_type.GetOptions().map_entry:
+            for inner in [value] if hasattr(value, "ListFields") else value:
+                omit_newer_fields(inner)
+
+
+class Older(grpc.GenericRpcHandler, contextlib.AbstractContextManager):
+    def __init__(self, temporal):
+        self.version, self.channel = "1.20.4", grpc.insecure_channel(temporal.address)
+        self.server = grpc.server(concurrent.futures.ThreadPoolExecutor(16), [self])
+        self.address = f"127.0.0.1:{self.server.add_insecure_port('127.0.0.1:0')}"
+        self.server.start()
+
+    def __exit__(self, *_):
+        self.server.stop(0)
+        self.channel.close()
+
+    def service(self, details):
+        if any(part in details.method for part in NEWER_CALLS):
+            return None
+        return grpc.unary_unary_rpc_method_handler(lambda request, call: self.relay(details.method, request, call))
+
+    def relay(self, path, request, call):
+        method = path.split("/")[-1]
+        if method in NEED_ADVANCED_VISIBILITY:
+            call.abort(grpc.StatusCode.INVALID_ARGUMENT, "Operation not supported. Please use on Elasticsearch")
+        try:
+            answer = self.channel.unary_unary(path)(request, timeout=call.time_remaining())
+        except grpc.RpcError as error:
+            call.abort(error.code(), error.details())
+        if "WorkflowService" not in path:
+            return answer
+        message = getattr(api, f"{method}Response").FromString(answer)
+        omit_newer_fields(message)
+        if method == "GetSystemInfo":
+            message.server_version = self.version
+        return message.SerializeToString()

@@ -1,0 +1,181 @@
+"""Sources that are old or whose lists have gaps, what an export must foresee, and archives."""
+
+import asyncio
+import contextlib
+import json
+import sqlite3
+import uuid
+from datetime import timedelta
+
+from by_hand import command, event_types, run_task, schedule_activity, start_child, take_activity
+from older import Older
+from servers import Commands, Everstep, Temporal, eventually
+from temporalio import client as sdk
+from temporalio.client import Client
+
+
+async def listed(client, count):
+    async def are_listed():
+        return (await client.count_workflows()).count == count
+
+    await eventually(are_listed)
+
+
+def reasons(report):
+    return {problem["id"]: problem["reason"] for problem in report["problems"]}
+
+
+def test_an_old_source_hides_no_worker_and_no_waiting_action(tmp_path):
+    async def move(temporal, older, cluster):
+        source, commands = await Client.connect(temporal.address, namespace="shop"), Commands(cluster, older, "shop")
+        await source.start_workflow("Order", id="order", task_queue="orders")
+        await run_task(source, "orders", schedule_activity("payments"), identity="")
+        await take_activity(source, "payments")
+        await listed(source, 1)
+        report = await commands.run("import check")
+        assert (report["source_version"], report["counts"]["open_runs"]) == ("1.20.4", 1)
+        assert report["counts"]["expected_pause_seconds"] > 72
+        await commands.run("import copy")
+        finish = asyncio.create_task(commands.run("import finish", code=1))
+        while not finish.done():
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(take_activity(source, "payments"), 1)
+        assert 'still polls the task queue "payments"' in await finish
+
+        temporal.cli(
+            "schedule create -n shop -s busy --interval 1s --overlap-policy BufferAll --type T --task-queue none"
+        )
+
+        async def has_waiting_actions():
+            info = (await source.get_schedule_handle("busy").describe()).raw_description.info
+            return info.buffer_size > 2
+
+        await eventually(has_waiting_actions)
+        assert "may have waiting actions" in reasons(await commands.run("import check", code=1))["busy"]
+        older.version = "1.19.1"
+        assert "needs Temporal 1.20 or later" in await commands.run("import check", code=1)
+
+    with (
+        Temporal(tmp_path / "t", "--namespace", "shop") as temporal,
+        Everstep(tmp_path / "e") as cluster,
+        Older(temporal) as older,
+    ):
+        asyncio.run(move(temporal, older, cluster))
+
+
+def sql(temporal, statement, *values):
+    with contextlib.closing(sqlite3.connect(temporal.folder / "temporal.db", timeout=30)) as database, database:
+        assert database.execute(statement, values).rowcount > 0
+
+
+def test_what_the_lists_lack_is_found_by_its_references(tmp_path):
+    async def move(temporal, older, cluster):
+        source, commands = await Client.connect(temporal.address, namespace="shop"), Commands(cluster, older, "shop")
+        await source.start_workflow("Order", id="parent", task_queue="parents")
+        await run_task(source, "parents", start_child("child", "TERMINATE"), identity="")
+        await source.start_workflow("Loop", id="loop", task_queue="loops")
+        await run_task(source, "loops", command("continue_as_new_workflow_execution"), identity="")
+        action = sdk.ScheduleActionStartWorkflow("Bill", id="bill", task_queue="bills")
+        spec = sdk.ScheduleSpec(intervals=[sdk.ScheduleIntervalSpec(timedelta(days=3000))])
+        await source.create_schedule("bills", sdk.Schedule(action, spec), trigger_immediately=True)
+        await run_task(source, "bills", command("continue_as_new_workflow_execution"), identity="")
+        await run_task(
+            source,
+            "bills",
+            command("complete_workflow_execution", result={"payloads": [{"data": b"May"}]}),
+            identity="",
+        )
+        await listed(source, 6)
+        sql(temporal, "DELETE FROM executions_visibility WHERE workflow_id IN ('child', 'loop') AND close_time IS NULL")
+        assert (await commands.run("import copy"))["counts"]["runs_found_by_reference"] == 2
+        await commands.run("import finish")
+        assert (await commands.run("import verify"))["counts"]["equal_runs"] == 6
+        target = await Client.connect(cluster.address, namespace="shop")
+        await target.get_schedule_handle("bills").trigger()
+        started = (await run_task(target, "bills")).history.events[0].workflow_execution_started_event_attributes
+        assert started.last_completion_result.payloads[0].data == b"May"
+        assert "CHILD_WORKFLOW_EXECUTION_TERMINATED" not in await event_types(target, "parent")
+        await source.get_workflow_handle("child").signal("late")
+        assert list(reasons(await commands.run("import verify", code=1))) == ["child"]
+
+    with (
+        Temporal(tmp_path / "t", "--namespace", "shop") as temporal,
+        Everstep(tmp_path / "e") as cluster,
+        Older(temporal) as older,
+    ):
+        asyncio.run(move(temporal, older, cluster))
+
+
+def test_an_export_names_before_the_cut_what_temporal_would_refuse_or_fail(tmp_path):
+    async def move(temporal, cluster):
+        source, commands = await Client.connect(cluster.address, namespace="shop"), Commands(cluster, temporal, "shop")
+        cluster.cli("""workflow start -n shop -w tagged --type T -t none --search-attribute 'Campaign="spring"'""")
+        cluster.cli("operator search-attribute remove -n shop --name Campaign --yes")
+        await source.start_workflow("Order", id="retrying", task_queue="orders")
+        options = {"schedule_to_start_timeout": {"seconds": 20}, "retry_policy": {"initial_interval": {"seconds": 600}}}
+        await run_task(source, "orders", schedule_activity("payments", **options))
+        await source.get_async_activity_handle(task_token=(await take_activity(source, "payments")).task_token).fail(
+            RuntimeError()
+        )
+        named = reasons(await commands.run("export check", code=1))
+        assert "Campaign" in named["tagged"]
+        assert "schedule-to-start" in named["retrying"]
+        assert (await commands.run("export finish", code=1))["result"].startswith("Nothing was handed over")
+        await source.get_workflow_handle("tagged").signal("still open")
+
+    flags = ["--namespace", "shop", "--search-attribute", "Campaign=Keyword"]
+    with Temporal(tmp_path / "t", can_import=True) as temporal, Everstep(tmp_path / "e", *flags) as cluster:
+        asyncio.run(move(temporal, cluster))
+
+
+def batches(run_id):
+    """Returns a history without a workflow id, and without the id of its task's Started event."""
+    queue = {"taskQueue": {"name": "q"}}
+    events = [
+        (
+            "ExecutionStarted",
+            queue | {"workflowType": {"name": "T"}, "workflowTaskTimeout": "10s", "originalExecutionRunId": run_id},
+        ),
+        ("TaskScheduled", queue | {"startToCloseTimeout": "10s"}),
+        ("TaskStarted", {"scheduledEventId": 2}),
+        ("TaskCompleted", {"scheduledEventId": 2}),
+        ("ExecutionCompleted", {}),
+    ]
+    return [
+        {
+            "events": [
+                {
+                    "eventId": at,
+                    "eventTime": "2023-08-01T10:00:00Z",
+                    "eventType": f"Workflow{kind}",
+                    f"workflow{kind}EventAttributes": values,
+                }
+            ]
+        }
+        for at, (kind, values) in enumerate(events, 1)
+    ]
+
+
+def test_archives_keep_their_workflow_ids_and_their_parts(tmp_path):
+    async def move(cluster):
+        commands = Commands(cluster, cluster, "saved")
+        commands.replacements["histories"] = str(tmp_path / "archive")
+        assert list(reasons(await commands.run("import files", code=1)).values()) == [
+            "the next part of its history is missing"
+        ]
+        runs = (await Client.connect(cluster.address, namespace="saved")).list_workflows()
+        assert {run.id: run.history_length async for run in runs} == {"in-files": 5, "in-s3": 5}
+
+    in_files, in_s3, cut = (str(uuid.uuid4()) for _ in range(3))
+    files = {
+        "123_0.history": batches(in_files),
+        "456_789.visibility": {"workflowId": "in-files", "runId": in_files, "workflowTypeName": "T"},
+        "s3/0": {"header": {"workflowId": "in-s3"}, "body": batches(in_s3)[:2]},
+        "s3/1": {"header": {"workflowId": "in-s3", "isLast": True}, "body": batches(in_s3)[2:]},
+        "cut/0": {"header": {"workflowId": "cut"}, "body": batches(cut)[:2]},
+    }
+    for name, content in files.items():
+        (tmp_path / "archive" / name).parent.mkdir(exist_ok=True)
+        (tmp_path / "archive" / name).write_text(json.dumps(content))
+    with Everstep(tmp_path / "e") as cluster:
+        asyncio.run(move(cluster))
