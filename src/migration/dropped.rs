@@ -10,9 +10,15 @@ use proto::temporal::api::workflowservice::v1 as api;
 
 use crate::report::Problem;
 use crate::server::Failed;
+use crate::workers::Queues;
 use crate::{runs, Migration, Report, Server};
 
-pub async fn report(migration: &Migration, queues: &BTreeSet<String>, report: &mut Report) -> anyhow::Result<()> {
+pub async fn report(
+    migration: &Migration,
+    queues: &BTreeSet<String>,
+    in_use: &Queues,
+    report: &mut Report,
+) -> anyhow::Result<()> {
     if migration.source.is_everstep() {
         return of_everstep(migration, report).await;
     }
@@ -39,7 +45,12 @@ pub async fn report(migration: &Migration, queues: &BTreeSet<String>, report: &m
         .map(|name| async move { Ok::<_, Failed>(has_build_ids(source, name).await?.then_some(name)) });
     for name in versioned.buffer_unordered(runs::CONCURRENCY).try_collect::<Vec<_>>().await?.into_iter().flatten() {
         let reason = "it has version sets or build id rules; Everstep would give its tasks to workers of any build";
-        report.problem_once(Problem::new("task queue", name, reason));
+        let problem = Problem::new("task queue", name, reason);
+        if in_use.contains(name) {
+            report.problem_once(problem);
+        } else {
+            report.dropped(problem.to_string());
+        }
     }
     Ok(())
 }

@@ -1,7 +1,8 @@
 //! What a migration needs to know about history events.
 
 use proto::temporal::api::common::v1::{SearchAttributes, WorkflowExecution};
-use proto::temporal::api::enums::v1::{EventType, WorkflowTaskFailedCause};
+use proto::temporal::api::enums::v1::{EventType, TimeoutType, WorkflowTaskFailedCause};
+use proto::temporal::api::failure::v1::failure::FailureInfo;
 use proto::temporal::api::history::v1::history_event::Attributes as A;
 use proto::temporal::api::history::v1::HistoryEvent;
 use statemachine::workflow::close::SERVER_IDENTITY;
@@ -72,6 +73,13 @@ pub fn activity_queue(event: &HistoryEvent) -> Option<&str> {
         A::ActivityTaskScheduledEventAttributes(a) => Some(&a.task_queue.as_ref()?.name),
         _ => None,
     }
+}
+
+/// Returns the id of the Scheduled event of the activity that an event ends with a schedule-to-start timeout.
+pub fn unstarted_activity(event: &HistoryEvent) -> Option<i64> {
+    let Some(A::ActivityTaskTimedOutEventAttributes(a)) = &event.attributes else { return None };
+    let Some(FailureInfo::TimeoutFailureInfo(info)) = &a.failure.as_ref()?.failure_info else { return None };
+    (info.timeout_type() == TimeoutType::ScheduleToStart).then_some(a.scheduled_event_id)
 }
 
 /// Returns the field of an event that holds a namespace's id.

@@ -22,6 +22,7 @@ mod progress;
 mod references;
 mod report;
 mod runs;
+
 mod schedules;
 mod server;
 mod settings;

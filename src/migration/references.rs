@@ -5,25 +5,28 @@ use std::collections::{BTreeMap, HashSet};
 
 use futures::{StreamExt, TryStreamExt};
 use proto::temporal::api::common::v1::WorkflowExecution;
-use proto::temporal::api::enums::v1::{EventType, WorkflowExecutionStatus as Status};
+use proto::temporal::api::enums::v1::WorkflowExecutionStatus as Status;
 use proto::temporal::api::history::v1::HistoryEvent;
 
 use crate::report::Problem;
 use crate::runs::{self, Described};
 use crate::server::Failed;
-use crate::{events, Report, Server};
+use crate::{events, time_of, Report, Server};
 
-/// The workflow ids that may have an open run which nobody has read.
+/// The runs that others name and that nobody has read. An empty run id stands for the latest run of a workflow id.
 #[derive(Default)]
 pub struct References {
-    /// Each with the open parent that waits for it, if there is one.
-    wanted: BTreeMap<String, Option<WorkflowExecution>>,
-    /// Hashes of the ids whose latest run has been looked at.
-    known: HashSet<[u8; 16]>,
+    /// By workflow id and run id, each with the open parent that waits for it, if there is one.
+    wanted: BTreeMap<(String, String), Option<WorkflowExecution>>,
+    read: HashSet<[u8; 16]>,
 }
 
-fn hash(workflow_id: &str) -> [u8; 16] {
-    blake3::hash(workflow_id.as_bytes()).as_bytes().first_chunk().copied().unwrap_or_default()
+fn hash((workflow_id, run_id): &(String, String)) -> [u8; 16] {
+    blake3::hash([run_id, "/", workflow_id].concat().as_bytes()).as_bytes().first_chunk().copied().unwrap_or_default()
+}
+
+fn key(run: &WorkflowExecution) -> (String, String) {
+    (run.workflow_id.clone(), run.run_id.clone())
 }
 
 impl References {
@@ -31,68 +34,93 @@ impl References {
     pub fn of(run: &Described) -> Self {
         let mut all = Self::default();
         for child in &run.rest.pending_children {
-            all.add(&child.workflow_id, (run.is_open() && !child.run_id.is_empty()).then(|| run.execution.clone()));
+            let parent = (run.is_open() && !child.run_id.is_empty()).then(|| run.execution.clone());
+            all.want((child.workflow_id.clone(), String::new()), parent);
         }
-        run.info.parent_execution.iter().for_each(|parent| all.add(&parent.workflow_id, None));
-        match run.info.status() {
-            Status::Running | Status::Paused => all.mark_as_read(&run.execution.workflow_id),
-            Status::Completed | Status::Canceled => {}
-            _ => all.add(&run.execution.workflow_id, None),
+        run.info.parent_execution.iter().for_each(|parent| all.add(parent));
+        all.mark_as_read(&run.execution, run.is_open());
+        if !matches!(run.info.status(), Status::Completed | Status::Canceled) {
+            all.add(&run.execution);
         }
         all
     }
 
-    /// Adds the next run of the chain, and the workflows that an open run has sent messages to. Children that have not
-    /// closed are in the description.
+    /// Adds the neighbours of a run in its chain, its children, and the workflows that it has sent messages to.
     pub fn add_events(&mut self, run: &Described, history: &[HistoryEvent]) {
-        let is_message =
-            |event: &&HistoryEvent| run.is_open() && event.event_type() != EventType::ChildWorkflowExecutionStarted;
-        for event in history.iter().filter(is_message).chain(history.last()) {
-            events::related_run(&run.execution.workflow_id, event)
-                .into_iter()
-                .for_each(|other| self.add(&other.workflow_id, None));
+        for other in history.iter().filter_map(|event| events::related_run(&run.execution.workflow_id, event)) {
+            self.want(key(&other), None);
         }
     }
 
-    pub fn add(&mut self, workflow_id: &str, parent: Option<WorkflowExecution>) {
-        if !self.known.contains(&hash(workflow_id)) {
-            let waiting = self.wanted.entry(workflow_id.into()).or_default();
+    /// Adds a run and the latest run of its workflow id, since the runs between the two may have expired.
+    pub fn add(&mut self, run: &WorkflowExecution) {
+        self.want(key(run), None);
+        self.want((run.workflow_id.clone(), String::new()), None);
+    }
+
+    fn want(&mut self, run: (String, String), parent: Option<WorkflowExecution>) {
+        if !self.read.contains(&hash(&run)) {
+            let waiting = self.wanted.entry(run).or_default();
             *waiting = waiting.take().or(parent);
         }
     }
 
-    pub fn mark_as_read(&mut self, workflow_id: &str) {
-        self.known.insert(hash(workflow_id));
+    pub fn mark_as_read(&mut self, run: &WorkflowExecution, is_open: bool) {
+        for run in std::iter::once(key(run)).chain(is_open.then(|| (run.workflow_id.clone(), String::new()))) {
+            self.read.insert(hash(&run));
+            self.wanted.remove(&run);
+        }
     }
 
-    pub fn merge(&mut self, other: Self) {
-        self.known.extend(other.known);
-        other.wanted.into_iter().for_each(|(id, parent)| self.add(&id, parent));
+    /// Adds what was found in one run.
+    pub fn merge(&mut self, run: &WorkflowExecution, found: Self) {
+        self.wanted.remove(&key(run));
+        self.read.extend(found.read);
+        found.wanted.into_iter().for_each(|(other, parent)| self.want(other, parent));
     }
 
-    /// Returns the unread runs that are open or awaited, and reports those that cannot be found. Reading them may add
-    /// references, so call it until it returns none.
-    pub async fn follow(&mut self, source: &Server, report: &mut Report) -> Result<Vec<WorkflowExecution>, Failed> {
-        let mut wanted = std::mem::take(&mut self.wanted);
+    /// Returns the wanted runs whose ids are known.
+    pub fn named(&self) -> Vec<WorkflowExecution> {
+        let named = self.wanted.keys().filter(|(_, run_id)| !run_id.is_empty()).cloned();
+        named.map(|(workflow_id, run_id)| WorkflowExecution { workflow_id, run_id }).collect()
+    }
+
+    /// Returns the unread runs that have started by the time `until`, and reports the awaited ones that cannot be found.
+    /// Reading them may add references, so call it until it returns none.
+    pub async fn follow(
+        &mut self,
+        source: &Server,
+        until: i64,
+        report: &mut Report,
+    ) -> Result<Vec<WorkflowExecution>, Failed> {
+        let mut unread = Vec::new();
         // Everstep's lists are exact.
-        wanted.retain(|id, _| !source.is_everstep() && self.known.insert(hash(id)));
-        let described = futures::stream::iter(wanted).map(|(workflow_id, parent)| async move {
-            let latest = WorkflowExecution { workflow_id, run_id: String::new() };
-            match runs::describe(source, &latest).await {
-                Err(failed) if !failed.is_about_item() => Err(failed),
-                found => Ok((latest, parent, found)),
-            }
-        });
-        let (mut described, mut unread) = (described.buffer_unordered(runs::CONCURRENCY), Vec::new());
-        while let Some((latest, parent, found)) = described.try_next().await? {
-            match (found, parent) {
-                (Ok(Some(run)), parent) => unread.extend((run.is_open() || parent.is_some()).then_some(run.execution)),
-                (Ok(None), None) => {}
-                (Ok(None), Some(parent)) => {
-                    let reason = format!("it waits for the child {:?}, which {source} does not have; the target would report that child as terminated", latest.workflow_id);
-                    report.problem_once(Problem::of_run(&parent, reason));
+        while !source.is_everstep() && !self.wanted.is_empty() {
+            let mut wanted = std::mem::take(&mut self.wanted);
+            wanted.retain(|run, _| !self.read.contains(&hash(run)));
+            let described = futures::stream::iter(wanted).map(|((workflow_id, run_id), parent)| async move {
+                let named = WorkflowExecution { workflow_id, run_id };
+                match runs::describe(source, &named).await {
+                    Err(failed) if !failed.is_about_item() => Err(failed),
+                    found => Ok((named, parent, found)),
                 }
-                (Err(failed), _) => report.problem_once(Problem::of_run(&latest, failed)),
+            });
+            let mut described = described.buffer_unordered(runs::CONCURRENCY);
+            while let Some((named, parent, found)) = described.try_next().await? {
+                match (found, parent) {
+                    (Ok(Some(run)), _) => {
+                        let is_new =
+                            time_of(run.info.start_time) <= until && self.read.insert(hash(&key(&run.execution)));
+                        unread.extend(is_new.then_some(run.execution));
+                    }
+                    (Ok(None), None) => self.add(&named),
+                    (Ok(None), Some(parent)) => {
+                        let reason = format!("it waits for the child {:?}, which {source} does not have; the target would report that child as terminated", named.workflow_id);
+                        report.problem_once(Problem::of_run(&parent, reason));
+                    }
+                    (Err(failed), _) => report.problem_once(Problem::of_run(&named, failed)),
+                }
+                self.mark_as_read(&named, false);
             }
         }
         Ok(unread)

@@ -51,7 +51,7 @@ enum Verdict {
 
 pub async fn all(migration: &Arc<Migration>) -> anyhow::Result<Report> {
     let (source, target) = (&migration.source, &migration.target);
-    let (phase, mut report) = (phase(migration).await?, Report::default());
+    let (began, phase, mut report) = (now(), phase(migration).await?, Report::default());
     let query =
         if phase == Phase::CopyingClosed { "ExecutionStatus != 'Running' AND ExecutionStatus != 'Paused'" } else { "" };
     let progress = Progress::new("compared", source.count_runs(query).await?);
@@ -59,7 +59,7 @@ pub async fn all(migration: &Arc<Migration>) -> anyhow::Result<Report> {
     report.count("equal_runs", 0);
     pass.compare(runs::listed(source, query).map_ok(|info| runs::execution(&info)), &mut report).await?;
     if !source.is_everstep() {
-        pass.compare_unlisted(&mut report).await?;
+        pass.compare_unlisted(began, &mut report).await?;
     }
     if phase == Phase::Copying && target.count_runs("").await? > report.counted("equal_runs") {
         let mut extra = runs::in_parallel(runs::listed(target, ""), |info| {
@@ -116,7 +116,7 @@ impl Pass<'_> {
         while let Some((verdict, run, met)) = verdicts.try_next().await? {
             self.progress.advance();
             self.open.extend(met.is_open.then(|| run.run_id.clone()));
-            self.met.references.merge(met.references);
+            self.met.references.merge(&run, met.references);
             self.met.names.merge(met.names);
             match verdict {
                 Verdict::Equal => report.count("equal_runs", 1),
@@ -128,7 +128,7 @@ impl Pass<'_> {
     }
 
     /// Compares the runs that only the target's list, a schedule or another run names.
-    async fn compare_unlisted(&mut self, report: &mut Report) -> anyhow::Result<()> {
+    async fn compare_unlisted(&mut self, began: i64, report: &mut Report) -> anyhow::Result<()> {
         let (source, target) = (&self.migration.source, &self.migration.target);
         let cut = if let Phase::Finished(cut) = self.phase { cut } else { i64::MAX };
         let copies = runs::listed(target, target.open_runs_query().await?).try_filter_map(|info| {
@@ -140,14 +140,11 @@ impl Pass<'_> {
         for id in schedules::ids(source).await? {
             let actions =
                 schedules::describe(source, &id).await?.map(|it| it.info().recent_actions).unwrap_or_default();
-            actions
-                .into_iter()
-                .filter_map(|it| it.start_workflow_result)
-                .for_each(|run| self.met.references.add(&run.workflow_id, None));
+            actions.into_iter().filter_map(|it| it.start_workflow_result).for_each(|run| self.met.references.add(&run));
         }
         loop {
             self.compare(futures::stream::iter(unlisted).map(Ok), report).await?;
-            unlisted = self.met.references.follow(source, report).await?;
+            unlisted = self.met.references.follow(source, began, report).await?;
             if unlisted.is_empty() {
                 return Ok(schedules::report_unlisted(source, &self.met.names.schedules, report).await?);
             }
@@ -236,10 +233,10 @@ async fn compare_run(
         let (id, kind) = (event.event_id, event.event_type());
         return Ok(Verdict::Differs(format!("the target lacks event {id} ({kind:?}) and what follows it")));
     }
-    let copied = runs::history(target, run, moved as i64).await?.unwrap_or_default();
-    let comparable = |event: Option<&HistoryEvent>| event.map(|event| comparable(event.clone(), run));
-    if let Some(at) = (0..moved).find(|at| comparable(history.get(*at)) != comparable(copied.get(*at))) {
-        return Ok(Verdict::Differs(format!("event {} differs", at + 1)));
+    let length = if matches!(phase, Phase::Cut(_)) { copy.info.history_length } else { moved as i64 };
+    let copied = runs::history(target, run, length).await?.unwrap_or_default();
+    if let Some(how) = history_difference(run, &history, &copied, moved) {
+        return Ok(Verdict::Differs(how));
     }
     let owes_callback = original.rest.callbacks.iter().any(|callback| callbacks::is_due(callback.state()));
     if is_handed_over && owes_callback && (original.is_open() || later.is_empty()) {
@@ -250,6 +247,25 @@ async fn compare_run(
         .then(|| difference(&original, &copy, migration.target.is_everstep()))
         .flatten()
         .map_or(Verdict::Equal, |what| Verdict::Differs(format!("its {what} differs"))))
+}
+
+/// Compares the events that were moved, and how the activities among them have fared.
+fn history_difference(
+    run: &WorkflowExecution,
+    original: &[HistoryEvent],
+    copied: &[HistoryEvent],
+    moved: usize,
+) -> Option<String> {
+    let comparable = |event: Option<&HistoryEvent>| event.map(|event| comparable(event.clone(), run));
+    if let Some(at) = (0..moved).find(|at| comparable(original.get(*at)) != comparable(copied.get(*at))) {
+        return Some(format!("event {} differs", at + 1));
+    }
+    let timed_out: HashSet<_> = original.iter().filter_map(events::unstarted_activity).collect();
+    let id = copied
+        .iter()
+        .filter_map(events::unstarted_activity)
+        .find(|id| *id <= moved as i64 && !timed_out.contains(id))?;
+    Some(format!("the activity of event {id} has timed out at the target before a worker took it"))
 }
 
 fn has_expired(migration: &Migration, close_time: i64) -> bool {

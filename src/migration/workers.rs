@@ -37,6 +37,10 @@ impl Queues {
         self.0.insert((kind, name.into()));
     }
 
+    pub fn contains(&self, name: &str) -> bool {
+        [TaskQueueType::Workflow, TaskQueueType::Activity].iter().any(|kind| self.0.contains(&(*kind, name.into())))
+    }
+
     pub fn merge(&mut self, other: Self) {
         self.0.extend(other.0);
     }

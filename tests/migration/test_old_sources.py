@@ -7,16 +7,16 @@ import sqlite3
 import uuid
 from datetime import timedelta
 
-from by_hand import command, event_types, run_task, schedule_activity, start_child, take_activity
+from by_hand import COMPLETE, command, event_types, run_task, schedule_activity, start_child, take_activity
 from older import Older
 from servers import Commands, Everstep, Temporal, eventually
 from temporalio import client as sdk
 from temporalio.client import Client
 
 
-async def listed(client, count):
+async def listed(client, count, query=""):
     async def are_listed():
-        return (await client.count_workflows()).count == count
+        return (await client.count_workflows(query)).count == count
 
     await eventually(are_listed)
 
@@ -51,9 +51,35 @@ def test_an_old_source_hides_no_worker_and_no_waiting_action(tmp_path):
             return info.buffer_size > 2
 
         await eventually(has_waiting_actions)
-        assert "may have waiting actions" in reasons(await commands.run("import check", code=1))["busy"]
+        await commands.run("import check")
+        await source.get_schedule_handle("busy").trigger()
+        assert "were triggered" in reasons(await commands.run("import check", code=1))["busy"]
         older.version = "1.19.1"
         assert "needs Temporal 1.20 or later" in await commands.run("import check", code=1)
+
+    with (
+        Temporal(tmp_path / "t", "--namespace", "shop") as temporal,
+        Everstep(tmp_path / "e") as cluster,
+        Older(temporal) as older,
+    ):
+        asyncio.run(move(temporal, older, cluster))
+
+
+def test_the_waiting_times_of_an_old_source_start_at_the_target(tmp_path):
+    async def move(temporal, older, cluster):
+        source, commands = await Client.connect(temporal.address, namespace="shop"), Commands(cluster, older, "shop")
+        create = "schedule create -n shop --interval 1s --overlap-policy BufferAll --type T"
+        temporal.cli(f"{create} -s busy -t busy")
+        temporal.cli(f"{create} -s hasty -t none --catchup-window 60s")
+        await listed(source, 2)
+        assert "catch-up window" in reasons(await commands.run("import check", code=1))["hasty"]
+        await source.get_schedule_handle("hasty").delete()
+        await commands.run("import finish")
+        target = await Client.connect(cluster.address, namespace="shop")
+        for _ in range(3):
+            await run_task(target, "busy", COMPLETE)
+        first, _, third, *_ = (await target.get_schedule_handle("busy").describe()).info.recent_actions
+        assert third.scheduled_at - first.scheduled_at == timedelta(seconds=2)
 
     with (
         Temporal(tmp_path / "t", "--namespace", "shop") as temporal,
@@ -104,6 +130,27 @@ def test_what_the_lists_lack_is_found_by_its_references(tmp_path):
         Older(temporal) as older,
     ):
         asyncio.run(move(temporal, older, cluster))
+
+
+def test_an_unlisted_child_of_an_unlisted_run_is_refused_at_every_step(tmp_path):
+    async def move(temporal, cluster):
+        source, commands = await Client.connect(temporal.address, namespace="shop"), Commands(cluster, temporal, "shop")
+        first = await source.start_workflow("Dispatch", id="parent", task_queue="parents")
+        await run_task(source, "parents", start_child("child", "ABANDON"), identity="")
+        await run_task(source, "parents", command("continue_as_new_workflow_execution"), identity="")
+        await run_task(source, "parents", COMPLETE, identity="")
+        await source.get_workflow_handle("child").signal("large", "x" * 2_200_000)
+        await listed(source, 2, "CloseTime IS NOT NULL")
+        await listed(source, 3)
+        sql(
+            temporal, "DELETE FROM executions_visibility WHERE workflow_id = 'child' OR run_id = ?", first.result_run_id
+        )
+        for step in ["copy", "copy", "finish"]:
+            assert "limits.blob_bytes" in reasons(await commands.run(f"import {step}", code=1))["child"]
+
+    flags = ["--namespace", "shop", "--dynamic-config-value", "limit.blobSize.error=3145728"]
+    with Temporal(tmp_path / "t", *flags) as temporal, Everstep(tmp_path / "e") as cluster:
+        asyncio.run(move(temporal, cluster))
 
 
 def test_an_export_names_before_the_cut_what_temporal_would_refuse_or_fail(tmp_path):
@@ -165,6 +212,8 @@ def test_archives_keep_their_workflow_ids_and_their_parts(tmp_path):
         ]
         runs = (await Client.connect(cluster.address, namespace="saved")).list_workflows()
         assert {run.id: run.history_length async for run in runs} == {"in-files": 5, "in-s3": 5}
+        commands.replacements["histories"] += "/123_0.history"
+        assert 'as the workflow "in-files"' in (await commands.run("import files", code=1))["problems"][0]["reason"]
 
     in_files, in_s3, cut = (str(uuid.uuid4()) for _ in range(3))
     files = {

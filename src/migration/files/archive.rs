@@ -52,3 +52,10 @@ pub fn next_part(path: &Path) -> Option<PathBuf> {
     };
     Some(path.with_file_name(name)).filter(|path| path.is_file())
 }
+
+/// Returns whether a search attribute has the name of a column of Temporal's SQL visibility store, such as `Keyword03`.
+pub fn is_column(name: &str) -> bool {
+    let kind = name.trim_end_matches(|letter: char| letter.is_ascii_digit());
+    name.len() == kind.len() + 2
+        && ["Bool", "Datetime", "Double", "Int", "Keyword", "KeywordList", "Text"].contains(&kind)
+}

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{bail, ensure, Context};
 use everstep_base::boxed;
+use futures::TryStreamExt;
 use proto::everstep::migration::v1::op::Kind;
 use proto::everstep::migration::v1::BeginImport;
 use proto::everstep::migration_service::v1::import_request::Item;
@@ -77,6 +78,15 @@ pub async fn import(target: &Server, paths: &[PathBuf]) -> anyhow::Result<Report
     }
     let Importer { names, mut report, .. } = importer;
     report.count("runs", target.count_runs("").await?);
+    ensure!(
+        report.counted("runs") > 0 || report.problem_count > 0,
+        "the files hold no history; name an archive's histories as well as its visibility records"
+    );
+    for name in names.attributes.keys().filter(|name| archive::is_column(name)) {
+        report.note(format!(
+            "the files name a search attribute by its column in Temporal's database; search for it as {name}"
+        ));
+    }
     settings::add_search_attributes(target, names.attributes, &mut report).await?;
     let done = format!("The runs can be read in the namespace {:?}.", target.namespace);
     Ok(report.conclude(&done, "What is named above was refused."))
@@ -146,7 +156,11 @@ impl Importer<'_> {
             Some(header) => Some(header.workflow_id.clone()),
             None => self.workflow_ids.get_or_init(|| archive::workflow_ids(self.files)).get(run_id).cloned(),
         };
-        Ok((execution(&history, path, archived_id)?, history))
+        let run = execution(&history, path, archived_id)?;
+        if lacks_workflow_id(&history) && path.file_stem().is_some_and(|stem| *stem == *run.workflow_id) {
+            self.report.note("histories without a workflow id got their file's name as their id; an archive has the ids in its visibility records");
+        }
+        Ok((run, history))
     }
 
     /// Returns the reason if the run is refused.
@@ -156,6 +170,13 @@ impl Importer<'_> {
             return Ok(Some(reason));
         }
         let known = self.target.copies(std::slice::from_ref(run)).await?.pop().unwrap_or_default();
+        if known.history_length == 0 && lacks_workflow_id(&history) {
+            // The trial has made sure that the run id is a UUID.
+            let same = runs::listed(self.target, &format!("RunId = '{}'", run.run_id)).try_collect::<Vec<_>>().await?;
+            if let Some(other) = same.first().map(runs::execution) {
+                return Ok(Some(format!("its run was imported as the workflow {:?} before", other.workflow_id)));
+            }
+        }
         if known.history_length > 0 && !known.is_open {
             let stored = runs::history(self.target, run, known.history_length).await?.unwrap_or_default();
             let differs =
@@ -184,6 +205,11 @@ impl Importer<'_> {
     }
 }
 
+fn lacks_workflow_id(history: &[HistoryEvent]) -> bool {
+    let first = history.first().and_then(|event| event.attributes.as_ref());
+    matches!(first, Some(Attributes::WorkflowExecutionStartedEventAttributes(a)) if a.workflow_id.is_empty())
+}
+
 /// Returns the ids of a history's run. Histories from before Temporal 1.21 lack the workflow id, so the file's name
 /// stands in for it, unless an archive has it.
 fn execution(
@@ -208,5 +234,6 @@ fn execution(
     let stem = || path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
     let run_id = reset.unwrap_or(&started.original_execution_run_id).clone();
     let named = Some(started.workflow_id.clone()).filter(|id| !id.is_empty()).or_else(|| archived_id(&run_id));
-    Ok(WorkflowExecution { workflow_id: named.filter(|id| !id.is_empty()).unwrap_or_else(stem), run_id })
+    let named = named.filter(|id| !id.is_empty());
+    Ok(WorkflowExecution { workflow_id: named.unwrap_or_else(stem), run_id })
 }

@@ -41,6 +41,8 @@ const MESSAGE_TIME: i64 = 15 * statemachine::time::SECOND;
 const UNWATCHED_MAX: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const WAKING_NOTE_INTERVAL: u32 = 25;
+/// Number of runs about which one request asks the target.
+const LOOKUP_RUNS: usize = 200;
 
 pub async fn finish(migration: &Arc<Migration>, concessions: Concessions) -> anyhow::Result<Report> {
     let (started, mut report) = (Instant::now(), Report::default());
@@ -144,10 +146,11 @@ async fn prepare(
             watch.require_none(&found.queues).await?;
         }
     }
-    let Found { mut names, refused_closed, .. } = found;
+    let Found { mut names, queues, refused_closed, .. } = found;
     settings::copy_search_attributes(migration, &names, report).await?;
     namespace::copy_deployments(copier, &mut names, report).await?;
-    super::report_the_rest(migration, &names, report).await?;
+    crate::schedules::report_unlisted(source, &names.schedules, report).await?;
+    super::report_the_rest(migration, &names, &queues, report).await?;
     settings::copy_queue_settings(migration, names, report).await?;
     let extra = if source.has_queries { target.count_runs("").await? - source.count_runs("").await? } else { 0 };
     if extra > 0 {
@@ -184,7 +187,12 @@ async fn last_pass(copier: &Arc<Copier>, copied_until: i64, report: &mut Report)
     }
     loop {
         pass.settle(&seen).await?;
-        let unlisted = pass.found.references.follow(source, pass.report).await?;
+        let references = &mut pass.found.references;
+        for named in references.named().chunks(LOOKUP_RUNS) {
+            let copied = named.iter().zip(copier.copies(named).await?).filter(|(_, copy)| copier.is_final(copy));
+            copied.for_each(|(run, _)| references.mark_as_read(run, false));
+        }
+        let unlisted = references.follow(source, i64::MAX, pass.report).await?;
         if unlisted.is_empty() {
             break;
         }
@@ -291,11 +299,11 @@ impl Pass<'_> {
                     found.again.extend(again.map(|run| (run.workflow_id, run.run_id)));
                     found.names.merge(read.names);
                     found.queues.merge(read.queues);
-                    found.references.merge(read.references);
+                    found.references.merge(&run, read.references);
                 }
                 Outcome::Gone => {}
                 // The latest run of a workflow id is refused under its own id, once that is known.
-                Outcome::Refused { .. } if run.run_id.is_empty() => found.references.add(&run.workflow_id, None),
+                Outcome::Refused { .. } if run.run_id.is_empty() => found.references.add(&run),
                 Outcome::Refused { reason, is_open } => {
                     self.copier.remove(&run).await?;
                     if found.refused.insert(run.clone()) {

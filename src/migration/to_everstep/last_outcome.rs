@@ -2,12 +2,9 @@
 
 use proto::everstep::migration::v1::LastOutcome;
 use proto::everstep::migration_service::v1::GetMigrationRequest;
-use proto::temporal::api::common::v1::{Payloads, WorkflowExecution};
 use proto::temporal::api::enums::v1::HistoryEventFilterType;
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::workflowservice::v1::GetWorkflowExecutionHistoryRequest;
-use proto::temporal::server::api::adminservice::v1::{StartScheduleArgs, WatchWorkflowResponse};
-use proto::Message;
 
 use crate::schedules::Schedule;
 use crate::server::Failed;
@@ -30,7 +27,7 @@ pub async fn of(source: &Server, id: &str, schedule: &Schedule) -> Result<Option
             };
             source.call(request).await?.last_outcome
         }
-        None => match in_scheduler(source, id).await {
+        None => match crate::schedules::last_outcome(source, id).await {
             Err(failed) if failed.is_about_item() => None,
             found => found?,
         },
@@ -54,35 +51,4 @@ pub async fn of(source: &Server, id: &str, schedule: &Schedule) -> Result<Option
         }
         _ => passed,
     })
-}
-
-/// Reads the workflow with which Temporal runs a schedule. Its input has the state of its previous run, and the results of
-/// its activities tell how workflows have ended since.
-async fn in_scheduler(source: &Server, id: &str) -> Result<Option<LastOutcome>, Failed> {
-    let scheduler = WorkflowExecution { workflow_id: format!("temporal-sys-scheduler:{id}"), run_id: String::new() };
-    let mut last = None;
-    for event in runs::history(source, &scheduler, i64::MAX).await?.unwrap_or_default() {
-        let payloads = match event.attributes {
-            Some(Attributes::WorkflowExecutionStartedEventAttributes(a)) => a.input,
-            Some(Attributes::ActivityTaskCompletedEventAttributes(a)) => a.result,
-            Some(Attributes::MarkerRecordedEventAttributes(mut a)) => a.details.remove("result"),
-            _ => None,
-        };
-        if let Some(StartScheduleArgs { state: Some(state) }) = decode(payloads.as_ref()) {
-            last = Some(LastOutcome { result: state.last_completion_result, failure: state.continued_failure });
-        }
-        if let Some((last, WatchWorkflowResponse { result, failure })) = last.as_mut().zip(decode(payloads.as_ref())) {
-            if result.is_some() || failure.is_some() {
-                *last = LastOutcome { result: result.or(last.result.take()), failure };
-            }
-        }
-    }
-    Ok(last)
-}
-
-fn decode<M: Message + prost::Name + Default>(payloads: Option<&Payloads>) -> Option<M> {
-    let payload = payloads?.payloads.first()?;
-    let is_it = payload.metadata.get("messageType")?.ends_with(M::NAME.as_bytes())
-        && payload.metadata.get("encoding")? == "binary/protobuf";
-    is_it.then(|| <M as Message>::decode(payload.data.clone()).ok())?
 }

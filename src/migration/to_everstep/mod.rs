@@ -183,10 +183,14 @@ pub(super) async fn copy(migration: &Arc<Migration>) -> anyhow::Result<Report> {
     copy_the_rest(&copier, &mut found, &mut report).await?;
     remove_deleted(&copier, &mut report).await?;
     settings::copy_queue_settings(migration, found.names, &mut report).await?;
-    migration
-        .target
-        .change_import(epoch, Kind::RecordCopy(RecordCopy { copied_until: began - CLOSED_LAG_MAX }))
-        .await?;
+    if found.lacks_unlisted {
+        report.note("something that the source does not list was refused: until a `copy` has taken it, `finish` reads these runs again to find it, which makes the pause longer");
+    } else {
+        migration
+            .target
+            .change_import(epoch, Kind::RecordCopy(RecordCopy { copied_until: began - CLOSED_LAG_MAX }))
+            .await?;
+    }
     let next = "Run `copy` again, or stop the source's workers and clients and run `finish`.";
     Ok(report
         .conclude(format!("The copy is up to date. {next}"), "What is named above was refused. The rest is copied."))
@@ -201,22 +205,30 @@ async fn copy_the_rest(copier: &Arc<Copier>, found: &mut Copied, report: &mut Re
         settings::copy_search_attributes(migration, &found.names, report).await?;
     }
     for run in namespace::copy_schedules(copier, &mut found.names, report).await? {
-        found.references.add(&run.workflow_id, None);
+        found.references.add(&run);
     }
-    while let unlisted @ [_, ..] = found.references.follow(&migration.source, report).await?.as_slice() {
+    let reported = report.problem_count - found.refused_closed;
+    while let unlisted @ [_, ..] = found.references.follow(&migration.source, found.began, report).await?.as_slice() {
         report.count("runs_found_by_reference", unlisted.len());
         let all = futures::stream::iter(unlisted).map(|run| Ok((run.clone(), None)));
         found.copy(copier, all, Progress::new("followed", unlisted.len() as i64), report).await?;
     }
+    schedules::report_unlisted(&migration.source, &found.names.schedules, report).await?;
+    found.lacks_unlisted = report.problem_count - found.refused_closed > reported;
     namespace::copy_deployments(copier, &mut found.names, report).await?;
-    report_the_rest(migration, &found.names, report).await
+    report_the_rest(migration, &found.names, &found.queues, report).await
 }
 
 /// Reports what else stands in the way, or stays behind.
-async fn report_the_rest(migration: &Migration, names: &Names, report: &mut Report) -> anyhow::Result<()> {
+async fn report_the_rest(
+    migration: &Migration,
+    names: &Names,
+    in_use: &Queues,
+    report: &mut Report,
+) -> anyhow::Result<()> {
     version::report(&migration.source, report);
-    schedules::report_unlisted(&migration.source, &names.schedules, report).await?;
-    dropped::report(migration, &names.queues, report).await?;
+
+    dropped::report(migration, &names.queues, in_use, report).await?;
     endpoints::check(migration, report).await?;
     settings::report_denied(&migration.source, report);
     Ok(())
@@ -239,6 +251,10 @@ fn with_copies<'s>(
 /// What was learnt from copying runs.
 #[derive(Default)]
 struct Copied {
+    began: i64,
+    refused_closed: usize,
+    /// Open work was refused that only references lead to.
+    lacks_unlisted: bool,
     names: Names,
     queues: Queues,
     references: References,
@@ -248,7 +264,7 @@ struct Copied {
 
 /// Copies the runs that the source lists.
 async fn copy_runs(copier: &Arc<Copier>, verb: &'static str, report: &mut Report) -> anyhow::Result<Copied> {
-    let (source, mut found) = (&copier.migration.source, Copied::default());
+    let (source, mut found) = (&copier.migration.source, Copied { began: now(), ..Default::default() });
     ["open_runs", "closed_runs", "changed_runs"].into_iter().for_each(|what| report.count(what, 0));
     let listed = with_copies(copier, source.list_runs(""), |_| true).map_ok(|(run, copy)| (run, Some(copy)));
     found.copy(copier, listed, Progress::new(verb, source.count_runs("").await?), report).await?;
@@ -271,14 +287,17 @@ impl Copied {
         while let Some((outcome, run)) = outcomes.try_next().await? {
             progress.advance();
             match outcome {
-                None => report.count("closed_runs", 1),
+                None => {
+                    report.count("closed_runs", 1);
+                    self.references.mark_as_read(&run, false);
+                }
                 Some(Outcome::Read(read)) => {
                     report.count(if read.is_open { "open_runs" } else { "closed_runs" }, 1);
                     report.count("changed_runs", read.has_changed);
                     self.describing += read.describing;
                     self.names.merge(read.names);
                     self.queues.merge(read.queues);
-                    self.references.merge(read.references);
+                    self.references.merge(&run, read.references);
                     for excess in read.exceeded {
                         needed
                             .entry(excess.key)
@@ -288,9 +307,8 @@ impl Copied {
                 }
                 Some(Outcome::Gone) => report.count("runs_deleted_at_the_source", 1),
                 Some(Outcome::Refused { reason, is_open }) => {
-                    if is_open {
-                        self.references.mark_as_read(&run.workflow_id);
-                    }
+                    self.refused_closed += usize::from(!is_open);
+                    self.references.mark_as_read(&run, is_open);
                     report.problem(Problem::of_run(&run, reason));
                 }
             }

@@ -46,6 +46,7 @@ pub async fn copy_schedules(
                 }
                 if copier.epoch.is_none() || copier.quiet_since.is_some() {
                     schedules::report_buffer(&copier.migration.source, id, &schedule, report).await?;
+                    schedules::report_catchup(&copier.migration.source, id, &schedule, report).await?;
                 }
                 let info = schedule.info();
                 started.extend(info.recent_actions.into_iter().filter_map(|action| action.start_workflow_result));

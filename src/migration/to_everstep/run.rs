@@ -171,6 +171,12 @@ impl Copier {
             self.hold_against_limits(run, &[], &mut read)?;
             read.add_activity_queues(&known.activity_queues);
             read.is_unsettled |= known.awaits_replies;
+            if known.last_event_time >= self.followed_until && !migration.source.is_everstep() {
+                let _memory = migration.memory.reserve(run).await;
+                let history =
+                    runs::history(&migration.target, &run.execution, known.history_length).await?.unwrap_or_default();
+                read.references.add_events(run, self.unfollowed(&history, &known));
+            }
             if !state.is_in(&known) {
                 self.send_parts(&run.execution, &[], &state).await?;
             }
@@ -184,7 +190,7 @@ impl Copier {
         let tried = self.trial.run(&run.execution, &history, &state).map_err(Stop::Refused)?;
         read.is_unsettled |= tried.awaits_replies;
         read.add_activity_queues(&tried.activity_queues);
-        read.references.add_events(run, &history);
+
         let last_known = usize::try_from(known.history_length - 1).ok().map(|at| history.get(at));
         if last_known.is_some_and(|event| event.is_none_or(|event| time_of(event.event_time) != known.last_event_time))
         {
@@ -193,6 +199,7 @@ impl Copier {
             self.send(Item::RemovedRun(RemoveRun { workflow_id, run_id })).await?;
             known = CopiedRun::default();
         }
+        read.references.add_events(run, self.unfollowed(&history, &known));
         let new = &history[known.history_length as usize..];
         self.note_events(new, &mut read);
         let is_needed = |event: &HistoryEvent| {
@@ -205,6 +212,11 @@ impl Copier {
         }
         self.send_parts(&run.execution, new, &state).await?;
         Ok(Some(Read { has_changed: true, ..read }))
+    }
+
+    /// Returns the events whose references no complete `copy` has followed.
+    fn unfollowed<'h>(&self, history: &'h [HistoryEvent], known: &CopiedRun) -> &'h [HistoryEvent] {
+        &history[events::length_at(history, self.followed_until).min(known.history_length as usize)..]
     }
 
     fn hold_against_limits(&self, run: &Described, history: &[HistoryEvent], read: &mut Read) -> Result<(), Stop> {

@@ -126,9 +126,10 @@ pub(super) async fn check(migration: &Arc<Migration>) -> anyhow::Result<Report> 
     owner::require_no_other(migration, find(migration).await?.as_ref().map(Created::successor)).await?;
     let mut report = Report::default();
     survey::obstacle_of_target(&migration.target).await.into_iter().for_each(|obstacle| report.problem(obstacle));
-    survey::open_runs(migration, &mut report).await?.add_notes(&mut report);
+    let wait = trial::all(migration, "", None, &mut report).await?;
+    survey::open_runs(migration, wait, &mut report).await?.add_notes(&mut report);
     report.count("closed_runs", migration.source.count_runs("").await? - report.counted("open_runs"));
-    trial::all(migration, "", None, &mut report).await?;
+
     survey::the_rest(migration, &mut report).await?;
     Ok(report.conclude(
         "Everything can be moved, with the losses that the notes name.",
@@ -293,11 +294,11 @@ async fn prepare(
     let (source, target) = (&migration.source, &migration.target);
     let (successor, unsent) =
         (created.successor(), format!("CloseTime IS NULL OR CloseTime >= '{}'", rfc3339(created.copied_until)));
-    trial::all(migration, &unsent, Some(created.target.clone()), report).await?;
+    let wait = trial::all(migration, &unsent, Some(created.target.clone()), report).await?;
     if report.problem_count > 0 && !concessions.leave_refused {
         return Ok(None);
     }
-    crate::dropped::report(migration, &Default::default(), report).await?;
+    crate::dropped::report(migration, &Default::default(), &Default::default(), report).await?;
     deployments::register_versions(migration, report).await?;
     owner::seal(source, successor, false).await?;
     for id in schedules::ids(source).await? {
@@ -306,7 +307,7 @@ async fn prepare(
         }
     }
     sleep(SEALING_TIME).await;
-    let survey = survey::settled_runs(migration, report).await?;
+    let survey = survey::settled_runs(migration, wait, report).await?;
     if let Some(first) = survey.first_running.as_ref().filter(|_| !concessions.restart_activities) {
         bail!(
             "{} activities are running, such as {first}, and would start again on Temporal: let them end or time out, or pass \

@@ -47,6 +47,9 @@ pub async fn export(
         if let Some(reason) = obstacle(migration, &described) {
             return Ok(Exported::Refused(reason.into()));
         }
+        if let Some(reason) = super::trial::expired_activity(migration, &described, 0).await? {
+            return Ok(Exported::Refused(reason));
+        }
         let _memory = migration.memory.reserve(&described).await;
         let mut history =
             runs::history(&migration.source, run, described.info.history_length).await?.unwrap_or_default();

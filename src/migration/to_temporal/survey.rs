@@ -97,8 +97,8 @@ pub async fn obstacle_of_target(target: &Server) -> Option<Problem> {
     Some(Problem::new("server", &target.to_string(), format!("{needs}: {}", failed.status.message())))
 }
 
-/// Describes the open runs, and reports those that cannot go on at Temporal.
-pub async fn open_runs(migration: &Arc<Migration>, report: &mut Report) -> anyhow::Result<Survey> {
+/// Describes the open runs, and reports those that cannot go on at Temporal after waiting that long for a worker.
+pub async fn open_runs(migration: &Arc<Migration>, wait: i64, report: &mut Report) -> anyhow::Result<Survey> {
     let mut described =
         runs::in_parallel(runs::listed(&migration.source, migration.source.open_runs_query().await?), |info| {
             let (migration, run) = (migration.clone(), runs::execution(&info));
@@ -108,7 +108,7 @@ pub async fn open_runs(migration: &Arc<Migration>, report: &mut Report) -> anyho
                 let Some(run) = runs::describe(&migration.source, &run).await?.filter(Described::is_open) else {
                     return Ok(None);
                 };
-                Ok(Some((super::trial::expired_activity(&migration, &run).await?, run, awaits_replies)))
+                Ok(Some((super::trial::expired_activity(&migration, &run, wait).await?, run, awaits_replies)))
             }
         });
     let mut survey = Survey::default();
@@ -126,11 +126,11 @@ pub async fn open_runs(migration: &Arc<Migration>, report: &mut Report) -> anyho
 }
 
 /// Like [`open_runs`], once no workflow task is running and no message is under way.
-pub async fn settled_runs(migration: &Arc<Migration>, report: &mut Report) -> anyhow::Result<Survey> {
+pub async fn settled_runs(migration: &Arc<Migration>, wait: i64, report: &mut Report) -> anyhow::Result<Survey> {
     let began = Instant::now();
     loop {
         let mut attempt = Report::default();
-        let survey = open_runs(migration, &mut attempt).await?;
+        let survey = open_runs(migration, wait, &mut attempt).await?;
         let Some(run) = &survey.unsettled else {
             attempt.problems.into_iter().for_each(|problem| report.problem(problem));
             return Ok(survey);
@@ -157,6 +157,6 @@ pub async fn the_rest(migration: &Migration, report: &mut Report) -> anyhow::Res
     }
     report.count("search_attributes", settings::search_attributes(source).await?.unwrap_or_default().len());
     endpoints::check(migration, report).await?;
-    crate::dropped::report(migration, &Default::default(), report).await?;
+    crate::dropped::report(migration, &Default::default(), &Default::default(), report).await?;
     standalone::report_unmoved(source, report).await
 }

@@ -22,8 +22,10 @@ use crate::runs::{self, Described};
 use crate::server::Failed;
 use crate::{events, now, schedules, settings, time_of, Migration, Report};
 
-/// The time from the cut until workers poll Temporal, for which an activity must be able to wait.
-const ARRIVAL_TIME: i64 = 30 * SECOND;
+/// The time from the end of an export until workers poll Temporal.
+const WORKERS_TIME: i64 = 30 * SECOND;
+/// How many times as long as its trial an export may take. It sends about three times as many requests.
+const EXPORT_FACTOR: i64 = 4;
 /// The largest request that Temporal's frontend takes. No setting raises it.
 const MESSAGE_BYTES_MAX: usize = 4 << 20;
 
@@ -36,13 +38,13 @@ struct Trial {
 }
 
 /// Tries the schedules, and the runs that match a query. With a `target`, Temporal itself rebuilds each open run, without
-/// creating it.
+/// creating it. Returns the time for which an activity must be able to wait during the export.
 pub async fn all(
     migration: &Arc<Migration>,
     query: &str,
     target: Option<Target>,
     report: &mut Report,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<i64> {
     let source = &migration.source;
     let described = match migration.target.describe_namespace().await? {
         None => {
@@ -59,7 +61,10 @@ pub async fn all(
         .filter(|bytes| *bytes > 0);
     let attributes = settings::search_attributes(source).await?.unwrap_or_default();
     let trial = Arc::new(Trial { migration: migration.clone(), target, attributes, blob_bytes });
-    let mut progress = Progress::new("tried", source.count_runs(query).await?);
+    let (began, count) = (now(), source.count_runs(query).await?);
+    let in_pause =
+        if trial.target.is_some() { count } else { source.count_runs(source.open_runs_query().await?).await? };
+    let mut progress = Progress::new("tried", count);
     let mut tried = runs::in_parallel(runs::listed(source, query), |info| {
         let (trial, run) = (trial.clone(), runs::execution(&info));
         async move { Ok((trial.run(&run).await?, run)) }
@@ -67,9 +72,14 @@ pub async fn all(
     while let Some((tried, run)) = tried.try_next().await? {
         progress.advance();
         match tried {
-Ok(exceeded) => exceeded.iter().for_each(|Excess { key, .. }| report.note(format!("open workflows exceed Temporal's default for {key}: raise its counterpart there, or they will fail"))),
-Err(reason) => report.problem(Problem::of_run(&run, reason)),
-}
+            Ok(exceeded) => {
+                for Excess { key, .. } in exceeded {
+                    let advice = "raise its counterpart there, or they will fail";
+                    report.note(format!("open workflows exceed Temporal's default for {key}: {advice}"));
+                }
+            }
+            Err(reason) => report.problem(Problem::of_run(&run, reason)),
+        }
     }
     for id in schedules::ids(source).await? {
         let Some(schedule) = schedules::describe(source, &id).await?.map(|it| it.described) else { continue };
@@ -84,7 +94,7 @@ Err(reason) => report.problem(Problem::of_run(&run, reason)),
         let reason = unknown.or_else(|| is_large.then(|| "it exceeds Temporal's limit.blobSize.error".into()));
         reason.into_iter().for_each(|reason| report.problem(Problem::new("schedule", &id, reason)));
     }
-    Ok(())
+    Ok(WORKERS_TIME + (now() - began) / count.max(1) * in_pause * EXPORT_FACTOR)
 }
 
 impl Trial {
@@ -133,11 +143,11 @@ impl Trial {
     }
 }
 
-/// Returns why a pending activity would fail on arrival. Temporal counts its timeouts from its Scheduled event, whatever
-/// attempts, pauses and changes of options have followed.
-pub async fn expired_activity(migration: &Migration, run: &Described) -> Result<Option<String>, Failed> {
+/// Returns why a pending activity would fail before `wait` is over. Temporal counts its timeouts from its Scheduled event,
+/// whatever attempts, pauses and changes of options have followed.
+pub async fn expired_activity(migration: &Migration, run: &Described, wait: i64) -> Result<Option<String>, Failed> {
     let pending: HashMap<_, _> = run.rest.pending_activities.iter().map(|it| (&it.activity_id, it)).collect();
-    if pending.is_empty() {
+    if pending.is_empty() || !run.is_open() {
         return Ok(None);
     }
     let _memory = migration.memory.reserve(run).await;
@@ -150,11 +160,19 @@ pub async fn expired_activity(migration: &Migration, run: &Described) -> Result<
     };
     let latest: BTreeMap<_, _> = history.into_iter().filter_map(scheduled).collect();
     Ok(latest.iter().find_map(|(id, (time, a))| {
-let present = pending.get(id)?.activity_options.as_ref().map_or(a.schedule_to_close_timeout, |it| it.schedule_to_close_timeout);
-// A timeout that ends the activity at the source too is no loss.
-let is_lost = |timeout: i64| timeout > 0 && timeout != nanos_or_zero(present.as_ref()) && time.saturating_add(timeout) < now() + ARRIVAL_TIME;
-let timeouts = [("schedule-to-close", a.schedule_to_close_timeout), ("schedule-to-start", a.schedule_to_start_timeout)];
-let (kind, _) = timeouts.into_iter().find(|(_, timeout)| is_lost(nanos_or_zero(timeout.as_ref())))?;
-Some(format!("its activity {id:?} would fail on Temporal, which counts the {kind} timeout from the first attempt; let the activity end"))
-}))
+        let present = pending
+            .get(id)?
+            .activity_options
+            .as_ref()
+            .map_or(a.schedule_to_close_timeout, |it| it.schedule_to_close_timeout);
+        // A timeout that ends the activity at the source too is no loss.
+        let is_lost = |timeout: i64| {
+            timeout > 0 && timeout != nanos_or_zero(present.as_ref()) && time.saturating_add(timeout) < now() + wait
+        };
+        let timeouts =
+            [("schedule-to-close", a.schedule_to_close_timeout), ("schedule-to-start", a.schedule_to_start_timeout)];
+        let (kind, _) = timeouts.into_iter().find(|(_, timeout)| is_lost(nanos_or_zero(timeout.as_ref())))?;
+        let why = format!("which counts the {kind} timeout from the first attempt");
+        Some(format!("its activity {id:?} would fail on Temporal, {why}; let the activity end"))
+    }))
 }

@@ -3,6 +3,9 @@
 //! The note of such a pause holds all that is needed to take it back: how far the schedule had got, and its earlier
 //! note. So nothing is lost if the command is killed.
 
+mod buffer;
+mod scheduler;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -24,6 +27,8 @@ use statemachine::schedule::import::continues_after;
 use statemachine::time::{nanos_of_timestamp, nanos_or_zero, timestamp, MILLISECOND, SECOND};
 use tokio::time::Instant;
 
+pub use self::buffer::{report_buffer, report_catchup};
+pub use self::scheduler::last_outcome;
 use super::report::{Problem, Report};
 use super::server::{Failed, Server};
 use super::{now, rfc3339, runs, time_of};
@@ -128,6 +133,11 @@ impl Schedule {
         self.follows_failures() && !self.is_paused() && has_unnoticed_end
     }
 
+    /// Returns whether actions can be waiting that the server does not count.
+    fn hides_buffer(&self, server: &Server) -> bool {
+        server.version.is_before(Version::BUFFER_SIZE) && !self.info().running_workflows.is_empty()
+    }
+
     /// Returns how many times the overlap policy lets wait.
     fn waiting_times_max(&self) -> usize {
         match self.policies().overlap_policy() {
@@ -179,6 +189,13 @@ pub async fn report_unlisted(server: &Server, named: &BTreeSet<String>, report: 
 pub async fn describe(server: &Server, id: &str) -> Result<Option<Schedule>, Failed> {
     let request = DescribeScheduleRequest { namespace: server.namespace.clone(), schedule_id: id.into() };
     let Some(mut schedule) = server.find(request).await?.map(Schedule::new) else { return Ok(None) };
+    if schedule.hides_buffer(server)
+        && scheduler::lets_wait(schedule.policies().overlap_policy())
+        && !schedule.state().paused
+    {
+        let waiting = buffer::waiting_times(server, id, &schedule).await?;
+        schedule.described.info.get_or_insert_default().buffer_size = waiting as i64;
+    }
     if let Some(pause) = schedule.pause.filter(|_| schedule.follows_failures()) {
         // A paused schedule ignores failures.
         if let Some(failed) = failed_since(server, &schedule, pause.time - LAG_MAX).await? {
@@ -275,36 +292,6 @@ async fn times(server: &Server, id: &str, after: i64, until: i64) -> Result<Vec<
         end_time: Some(timestamp(until.max(after + MILLISECOND))),
     };
     Ok(server.find(request).await?.unwrap_or_default().start_time.iter().map(nanos_of_timestamp).collect())
-}
-
-/// Reports the waiting actions that a target would not find again. No server describes them, so a target takes the times
-/// that follow the last action.
-pub async fn report_buffer(server: &Server, id: &str, schedule: &Schedule, report: &mut Report) -> Result<(), Failed> {
-    let info = schedule.info();
-    let may_wait = schedule.waiting_times_max() > 0
-        && schedule.policies().overlap_policy() != Policy::AllowAll
-        && !info.running_workflows.is_empty()
-        && !schedule.state().paused;
-    if may_wait && info.buffer_size == 0 && server.version.is_before(Version::BUFFER_SIZE) {
-        let last_start = continues_after(&ScheduleInfo { buffer_size: 1, ..schedule.info() }, schedule.taken_until());
-        if !times(server, id, last_start, schedule.taken_until()).await?.is_empty() {
-            let reason = "it may have waiting actions, which this version of Temporal does not count; let it catch up, or pause it";
-            report.problem(Problem::new("schedule", id, reason));
-        }
-    }
-    if info.buffer_size > 0 {
-        let until = schedule.pause.map_or_else(now, |pause| pause.time + LAG_MAX);
-        let found = times(server, id, continues_after(&info, schedule.taken_until()), until).await?.len();
-        // Of the times that wait for a workflow to be stopped, only the last one starts.
-        let stops = matches!(schedule.policies().overlap_policy(), Policy::CancelOther | Policy::TerminateOther);
-        let lost = if stops { 1 } else { info.buffer_size } - found.min(schedule.waiting_times_max()) as i64;
-        if lost > 0 {
-            let reason =
-                format!("{lost} of its waiting actions were triggered, backfilled or due before its last update");
-            report.problem(Problem::new("schedule", id, reason));
-        }
-    }
-    Ok(())
 }
 
 /// Ends the pause of a migration, and backfills the times that have passed during it.
