@@ -1,7 +1,8 @@
 //! Builds one page of a list with an ORDER BY. It reads all matches, and keeps only the best page of them, so a page is
 //! either exact or an error.
 //!
-//! A page token is `TAG`, the value of `NOW()`, the sort key and the run's key. The tokens of a list sort like its entries.
+//! A page token is `TAG`, the value of `NOW()`, the order, the sort key and the run's key. The tokens of a list sort like
+//! its entries.
 
 use statemachine::reject::Decided;
 use statemachine::tables::RunKey;
@@ -23,7 +24,8 @@ pub(crate) fn time_in(token: &[u8]) -> Option<i64> {
 
 impl Merge<'_> {
     pub(crate) fn sorted_page(&self, shards: &[&dyn Kv], after: &[u8]) -> Decided<Page> {
-        let prefix = [TAG, &self.query.now().unwrap_or_default().to_be_bytes()].concat();
+        let prefix =
+            [TAG, &self.query.now().unwrap_or_default().to_be_bytes(), self.query.order_id().as_bytes()].concat();
         if !after.is_empty() && !after.starts_with(&prefix) {
             return Err(Reject::invalid_argument("Invalid NextPageToken.").into());
         }

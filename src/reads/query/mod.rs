@@ -171,6 +171,16 @@ impl Query {
         self.order.iter().chain([&order::SortField::NEWEST_FIRST]).for_each(|field| field.write(record, key));
     }
 
+    /// Returns a text that differs between queries with different orders.
+    pub fn order_id(&self) -> String {
+        self.order
+            .iter()
+            .map(|it| format!("{:?}{}", it.field, if it.is_descending { '-' } else { '+' }))
+            .collect::<Vec<_>>()
+            .concat()
+            + "."
+    }
+
     pub fn is_grouped_by_status(&self) -> bool {
         self.grouped
     }

@@ -91,7 +91,7 @@ async fn find(api: &Api, namespace: &str, search: &Search) -> Result<Found, Stat
         namespace: namespace.to_owned(),
         page_size: PAGE_SIZE,
         next_page_token: page_token(&search.page),
-        query: search.full_query(),
+        query: search.list_query(),
     };
     if search.sort.is_empty() {
         let answer = api.list_workflow_executions(request).await?;

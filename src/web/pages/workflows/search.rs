@@ -14,7 +14,8 @@ use crate::pages::parts::{quoted, workflows_link};
 pub(super) const PERIODS: [(&str, &str); 5] =
     [("", "any time"), ("1h", "last hour"), ("24h", "last day"), ("7d", "last week"), ("30d", "last month")];
 /// Search text that contains one of these operators is treated as a visibility query, not as plain text.
-const QUERY_SIGNS: [&str; 9] = ["=", "<", ">", " in ", " in(", " is ", " between ", " starts_with ", " contains "];
+const QUERY_SIGNS: [&str; 10] =
+    ["=", " like ", "<", ">", " in ", " in(", " is ", " between ", " starts_with ", " contains "];
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(default)]
@@ -40,13 +41,18 @@ impl Search {
 
     /// Returns the search as a visibility query, without the status filter.
     pub(super) fn condition(&self) -> String {
-        let text = condition(&self.query);
+        let text = condition(split_order(&self.query).0);
         let since = everstep_base::config::duration::parse(&self.within).ok().and_then(since);
         match (text.is_empty(), since) {
             (_, None) => text,
             (true, Some(since)) => format!("StartTime >= '{since}'"),
             (false, Some(since)) => format!("({text}) AND StartTime >= '{since}'"),
         }
+    }
+
+    /// Like [`Self::full_query`], with the ORDER BY that only a list takes.
+    pub(super) fn list_query(&self) -> String {
+        [&self.full_query(), split_order(&self.query).1].join(" ").trim().into()
     }
 
     /// Returns the search as a visibility query, including the status filter.
@@ -58,6 +64,13 @@ impl Search {
             (false, status) => format!("({condition}) AND ExecutionStatus = {}", quoted(status)),
         }
     }
+}
+
+/// Splits search text before an ORDER BY at its end.
+fn split_order(text: &str) -> (&str, &str) {
+    let is_clause =
+        |(before, rest): &(&str, &str)| !rest.contains(['\'', '"']) && !before.ends_with(char::is_alphanumeric);
+    text.to_ascii_lowercase().rfind("order by ").map(|at| text.split_at(at)).filter(is_clause).unwrap_or((text, ""))
 }
 
 /// Returns the time `age` ago, rounded down to a minute so that the query does not change with every live update.
@@ -106,6 +119,14 @@ mod tests {
         assert!(condition("order 4711").contains("WorkflowType CONTAINS 'order') AND (WorkflowId CONTAINS '4711'"));
         assert_eq!(condition("StartTime > '2026-03-01 09:30:00 UTC+1'"), "StartTime > '2026-03-01T09:30:00+01:00'");
         assert!(condition("\"a=b\"").starts_with("WorkflowId CONTAINS 'a=b' OR"));
+    }
+
+    #[test]
+    fn an_order_stays_at_the_end_of_a_list_query() {
+        let search = Search { query: "A like 'x%' order by B".into(), status: "Failed".into(), ..Search::default() };
+        assert_eq!(search.list_query(), "(A like 'x%') AND ExecutionStatus = 'Failed' order by B");
+        assert_eq!(search.condition(), "A like 'x%'");
+        assert_eq!(split_order("A = 'order by phone'").1, "");
     }
 
     #[test]
