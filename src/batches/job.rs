@@ -342,6 +342,6 @@ impl Batches {
 /// Adds to the namespace's metric for processed or failed targets.
 fn count(name: &'static str, start: &Start, more: u64) {
     let namespace = start.namespace.as_ref().map(|metadata| metadata.name.clone()).unwrap_or_default();
-    metrics::counter!(name, "operation" => "batcher", "service_name" => "worker", "namespace" => namespace)
+    metrics::counter!(name, "operation" => "Batcher", "service_name" => "worker", "namespace" => namespace)
         .increment(more);
 }

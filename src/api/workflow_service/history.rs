@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use everstep_base::telemetry::requests::name_operation;
 use everstep_base::token::{bad_page_token, TokenKind};
 use everstep_cluster::{Consistency, Target};
 use everstep_reads::history::{FromEvent, Request, Token};
@@ -36,6 +37,9 @@ pub async fn get(
     frontend: &Frontend,
     call: Call<GetWorkflowExecutionHistoryRequest>,
 ) -> Result<GetWorkflowExecutionHistoryResponse, ApiError> {
+    if call.message.wait_new_event {
+        name_operation(&call.extensions, "PollWorkflowExecutionHistory");
+    }
     let mut namespace = frontend.namespace(&call, &call.message.namespace).await?;
     if call.message.wait_new_event && namespace.migration.is_some() {
         // A client that awaits a result would give up if the run has not been imported yet.

@@ -48,6 +48,8 @@ struct NamespaceSlot(Arc<Slot>);
 struct Slot {
     meters: Option<(Arc<Meters>, &'static str)>,
     namespace: OnceLock<Arc<str>>,
+    /// The operation's label, if that is not the method's name.
+    operation: OnceLock<&'static str>,
     /// Counts the request as pending until the slot is dropped, which also happens when the client goes away.
     meter: OnceLock<Arc<Meter>>,
 }
@@ -58,13 +60,26 @@ impl Drop for Slot {
     }
 }
 
+impl NamespaceSlot {
+    fn operation_or(&self, method: &'static str) -> &'static str {
+        self.0.operation.get().copied().unwrap_or(method)
+    }
+}
+
+/// Sets the operation label of a request. Call it before [`name_namespace`].
+pub fn name_operation(extensions: &Extensions, operation: &'static str) {
+    if let Some(slot) = extensions.get::<NamespaceSlot>() {
+        slot.0.operation.get_or_init(|| operation);
+    }
+}
+
 /// Sets the namespace label of a request. Call it only for a namespace that exists.
 pub fn name_namespace(extensions: &Extensions, namespace: &str) {
     if let Some(slot) = extensions.get::<NamespaceSlot>() {
         let namespace = slot.0.namespace.get_or_init(|| namespace.into());
         if let Some((meters, operation)) = &slot.0.meters {
             slot.0.meter.get_or_init(|| {
-                let meter = meters.of(operation, namespace);
+                let meter = meters.of(slot.operation_or(operation), namespace);
                 meter.pending.increment(1.0);
                 meter
             });
@@ -90,7 +105,13 @@ impl Timed {
     }
 
     pub fn end(self, code: Code) {
-        record(self.operation, self.slot.0.namespace.get(), self.started, code, &HeaderMap::new());
+        record(
+            self.slot.operation_or(self.operation),
+            self.slot.0.namespace.get(),
+            self.started,
+            code,
+            &HeaderMap::new(),
+        );
     }
 }
 
@@ -173,6 +194,7 @@ where
         let slot = NamespaceSlot(Arc::new(Slot {
             meters: Some((self.meters.clone(), operation)),
             namespace: OnceLock::new(),
+            operation: OnceLock::new(),
             meter: OnceLock::new(),
         }));
         request.extensions_mut().insert(slot.clone());
@@ -213,7 +235,7 @@ where
                 meter.latency.record(self.started.elapsed().as_secs_f64());
             }
             _ => record(
-                self.operation,
+                self.slot.operation_or(self.operation),
                 self.slot.0.namespace.get(),
                 self.started,
                 code,
