@@ -5,9 +5,11 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use everstep::cluster::lifecycle::Neighbours;
 use everstep::cluster::{Recovery, Target};
 use everstep::config::Config;
 use everstep::node::Node;
+use everstep::tls::Connector;
 use futures::future::{join_all, try_join_all};
 use proto::everstep::admin::v1::ClusterStatusResponse;
 use statemachine::tables;
@@ -103,15 +105,19 @@ async fn a_copy_of_a_running_node_is_refused_but_a_node_may_change_its_address()
 async fn a_cluster_is_recovered_from_a_single_surviving_node() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let configs = configs(directory.path());
-    let nodes = try_join_all(configs.clone().into_iter().map(Node::start)).await.expect("three nodes start");
+    let mut nodes = try_join_all(configs.clone().into_iter().map(Node::start)).await.expect("three nodes start");
     write(&nodes[0]).await;
     assert!(has_kept(&nodes[1]).await);
-    join_all(nodes.into_iter().map(Node::shutdown)).await;
+    nodes.remove(1).shutdown().await;
 
     let left = alone(&configs[1]);
     let recovery = Recovery::open(&left.data_dir, 2, &left.cluster_id).expect("it does not run");
     let plan = recovery.plan(Vec::new()).expect("it has all shards");
     assert_eq!((plan.lost.as_slice(), plan.kept.len()), ([1, 3].as_slice(), 4));
+    let neighbours = Neighbours::new(&left, Connector::new(None));
+    recovery.require_lost(&plan, &neighbours).await.expect_err("the others still run");
+    join_all(nodes.into_iter().map(Node::shutdown)).await;
+    recovery.require_lost(&plan, &neighbours).await.expect("they are off");
     recovery.run(plan).expect("it is written");
     let why = refusal(configs[1].clone()).await;
     assert!(why.contains("remove the nodes 1, 3 from its `peers`"), "{why}");
