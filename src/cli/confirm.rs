@@ -17,6 +17,7 @@ impl Confirm {
             eprint!("Type `yes` to continue: ");
             let mut answer = String::new();
             std::io::stdin().read_line(&mut answer)?;
+            ensure!(!answer.is_empty(), "cancelled, nothing was changed; without a terminal, confirm with --yes");
             ensure!(answer.trim() == "yes", "cancelled, nothing was changed");
         }
         Ok(())

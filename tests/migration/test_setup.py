@@ -74,6 +74,9 @@ def test_raised_limits_move_in_reach_every_node_and_survive_a_restore(tmp_path):
         everstep(set_for_cluster + peer)
         assert "falls to 2MiB for the cluster" in everstep(unset + peer, code=1)
         everstep(f"{unset}{peer} --yes")
+        cluster.cli(f"workflow signal -n orders -w at-{temporal.address} --name first")
+        assert "1 of 4 open workflows have reached it" in everstep(f"config set limits.signals 1{peer}", code=1)
+        everstep(f"config set limits.signals 2{peer}")
         everstep(f"backup create --storage {tmp_path}/backup{peer}")
         return everstep(list_all + peer)
 
@@ -126,6 +129,7 @@ def test_the_compose_service_becomes_healthy_and_has_temporals_metrics(tmp_path)
             with contextlib.suppress(WorkflowAlreadyStartedError):
                 await client.start_workflow("Order", id="order", task_queue="orders")
         await run_task(client, "orders", COMPLETE)
+        await client.get_workflow_handle("order").result()
 
     with Server(tmp_path / "node") as server:
         everstep(f"{check} --address {server.address}", code=1)
@@ -135,6 +139,7 @@ def test_the_compose_service_becomes_healthy_and_has_temporals_metrics(tmp_path)
         server.start(EVERSTEP, *re.search(r"command: \[(.*), /everstep.toml]", compose)[1].split(", "), config)
         asyncio.run(use(server))
         assert total("service_errors") == 0
+        assert total("service_requests", operation="PollWorkflowExecutionHistory") == 1
         assert total("service_error_with_type", error_type="serviceerror_WorkflowExecutionAlreadyStarted") == 2
         assert total("task_schedule_to_start_latency_count", taskqueue="orders", task_type="Workflow") == 1
         assert total("workflow_success", taskqueue="orders", workflowType="Order", service_name="history") == 1

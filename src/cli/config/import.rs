@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::{anyhow, ensure, Context};
-use everstep_base::config::dynamic::{translate, Meaning};
+use everstep_base::config::dynamic::{in_file, translate, Meaning};
 use everstep_base::config::live::{Key, Scope};
 use everstep_base::config::{file, Config};
 use proto::everstep::admin::v1::SettingChange;
@@ -98,14 +98,17 @@ fn answer(entry: &Entry, changes: &mut Vec<SettingChange>) -> Result<(Verdict, S
             format!("a setting cannot depend on {other:?}, so the value without that constraint applies"),
         ));
     }
-    let (namespace, mut parts) = (entry.constraints.get("namespace"), Vec::new());
+    let (namespace, mut parts, mut own) = (entry.constraints.get("namespace"), Vec::new(), Vec::new());
     for (name, value) in values {
         let (key, mut config) = (Key::named(&name), Config::default());
         if namespace.is_some() && key.is_none_or(|key| key.scope() == Scope::Cluster) {
             return Ok((Verdict::NotSupported, format!("{name} has one value for all namespaces")));
         }
         let Some(key) = key else {
-            return Ok((Verdict::NeedsRestart, format!("set {name} to {value} in each node's file")));
+            return Ok((
+                Verdict::NeedsRestart,
+                format!("put `{name} = {}` at the top of each node's file", in_file(&name, &value)?),
+            ));
         };
         if value == 0
             && matches!(
@@ -121,15 +124,24 @@ fn answer(entry: &Entry, changes: &mut Vec<SettingChange>) -> Result<(Verdict, S
                 format!("0 stops the requests on Temporal, but means no limit for {name}"),
             ));
         }
-        key.set(&mut config, &text_of(&value))?;
+        if let Err(why) = key.set(&mut config, &text_of(&value)) {
+            return Ok((Verdict::NotSupported, format!("{why}, so the setting keeps its value")));
+        }
+        let is_same = |it: &&SettingChange| it.key == name && it.namespace == namespace.map_or("", String::as_str);
+        if let Some(other) =
+            changes.iter().find(is_same).and_then(|it| it.value.as_ref()).filter(|it| **it != key.get(&config))
+        {
+            return Ok((Verdict::NotSupported, format!("another key of this file sets {name} to {other}")));
+        }
         parts.push(format!("{name} = {}", key.get(&config)));
-        changes.push(SettingChange {
+        own.push(SettingChange {
             namespace: namespace.cloned().unwrap_or_default(),
             key: name,
             value: Some(key.get(&config)),
         });
     }
-    parts.extend(difference.map(|how| format!("which {how}")));
+    changes.extend(own);
+    parts.extend(difference.map(|how| format!("and the value {how}")));
     Ok((Verdict::Applied, parts.join(", ")))
 }
 

@@ -39,6 +39,7 @@ pub(super) fn entries(text: &str) -> anyhow::Result<Vec<Entry>> {
         let values = Option::<Vec<Written>>::deserialize(values)
             .with_context(|| format!("{key}: expected a list of `- value: …` with optional `constraints`"))?;
         for Written { value, constraints } in values.unwrap_or_default() {
+            ensure!(!constraints.iter().flatten().any(|(_, it)| it.is_null()), "{key}: a constraint has no value");
             let constraints =
                 constraints.unwrap_or_default().into_iter().map(|(name, value)| (name.to_lowercase(), text_of(&value)));
             entries.push(Entry {
@@ -87,14 +88,14 @@ mod tests {
             constraints: [("namespace".into(), "shop".into())].into(),
         }];
         for text in [
-"a.b:\n- value: 10000\n  constraints:\n    namespace: shop\n",
-"\u{feff}---\r\n# raised\r\na.b:\r\n  - value: 10_000\r\n    constraints: {Namespace: \"shop\"}\r\nc.d:\r\n---\r\n",
-"a.b: [{<<: &shared {constraints: {namespace: shop}}, value: 10000}]",
-"server: {dynamicConfig: {a.b: [{value: 10000, constraints: {namespace: shop}}]}}",
-"kind: ConfigMap\ndata:\n  file.yaml: |\n    a.b: [{value: 10000, constraints: {namespace: shop}}]\n",
-] {
-assert_eq!(entries(text).expect(text), expected);
-}
+            "a.b:\n- value: 10000\n  constraints:\n    namespace: shop\n",
+            "\u{feff}---\r\n# up\r\na.b:\r\n- value: 10_000\r\n  constraints: {Namespace: 'shop'}\r\nc.d:\r\n---\r\n",
+            "a.b: [{<<: &shared {constraints: {namespace: shop}}, value: 10000}]",
+            "server: {dynamicConfig: {a.b: [{value: 10000, constraints: {namespace: shop}}]}}",
+            "kind: ConfigMap\ndata:\n  file.yaml: |\n    a.b: [{value: 10000, constraints: {namespace: shop}}]\n",
+        ] {
+            assert_eq!(entries(text).expect(text), expected);
+        }
         assert_eq!(entries("# nothing\n").expect("an empty file"), []);
     }
 
@@ -106,6 +107,7 @@ assert_eq!(entries(text).expect(text), expected);
             "a.b: [{value: 1}]\nA.B: [{value: 2}]",
             "a: []\na: []",
             "- a",
+            "a.b: [{value: 1, constraints: {namespace: }}]",
             "a: [",
             "a: []\n---\nb: []",
         ] {

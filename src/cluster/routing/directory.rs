@@ -220,6 +220,14 @@ impl Directory {
         self.live.update(|| tables::settings(&self.local(SYSTEM_SHARD)?).inspect_err(report).ok());
     }
 
+    /// Logs the limits in this node's file that the state machine ignores in the cluster's data format.
+    pub fn warn_of_ignored_limits(&self) {
+        let keys = Vec::from_iter(self.live.file.core_limits().to_proposal().by_name.into_keys());
+        if !keys.is_empty() && self.cluster().is_some() && !self.format().has(Rule::LiveSettings) {
+            tracing::warn!(?keys, "these settings apply to the commands of workflows only from data format 4 on");
+        }
+    }
+
     /// Returns the members that are not known to be down, including this node.
     pub fn alive_nodes(&self) -> Vec<u64> {
         self.update_peers();

@@ -53,6 +53,14 @@ fn needed(run: &state::Run, limit: &str) -> i64 {
         "search_attribute_value_bytes" => values.map(|value| value.data.len()).max().unwrap_or(0) as i64,
         "search_attributes_total_bytes" => attributes.map_or(0, Message::encoded_len) as i64,
         "workflow_id_bytes" => run.workflow_id.len() as i64,
+        "buffered_bytes" => run.buffered_bytes,
+        "pending_activities" => run.pending_activities.into(),
+        "pending_children" => run.pending_children.into(),
+        "pending_signals" => run.pending_signals.into(),
+        "pending_cancels" => run.pending_cancels.into(),
+        "pending_nexus_operations" => run.pending_nexus_operations.into(),
+        "signals" => run.signals + 1,
+        "updates_total" => run.updates + 1,
         _ => 0,
     }
 }

@@ -58,16 +58,19 @@ fn row(setting: &Setting, is_operator: bool) -> Markup {
     let about = document::texts().find(|(name, _)| name == key).map_or("", |(_, text)| text);
     let fits = namespace.is_empty() || Key::named(key).is_some_and(|key| key.scope() == Scope::Namespace);
     let is_stored_here = source == if namespace.is_empty() { "cluster" } else { "namespace" };
+    let id = id_of(&[namespace, key]);
     html! { tr {
         td.id title=(about) { (key) }
         td { (value.text) @for (node, text) in other_nodes { br; span.soft { "node " (node) " has " (text) } } }
         td { (source) @if source == "namespace" { " " (namespace) } }
         td { @if value.time != 0 { (time(Some(&timestamp(value.time)))) " by " (value.author) } }
         td.tools { @if is_operator && fits {
-            (action(&id_of(&[namespace, key]), "Change", &link(""), html! {
+            (action(&id, "Change", &link(""), html! {
                 (text_field(key, "value", &value.text, "")) p.soft { (about) } (hidden("namespace", namespace)) (hidden("key", key))
             }))
-            @if is_stored_here { (button("Unset", false, &link(""), &[("namespace", namespace), ("key", key), ("unset", "yes")])) }
+            @if is_stored_here {
+                " " (button("Unset", false, &link(""), &[("unset", &id), ("namespace", namespace), ("key", key)]))
+            }
         } }
     } }
 }

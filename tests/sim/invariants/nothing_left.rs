@@ -5,8 +5,15 @@ use statemachine::tables::Table;
 use crate::{Checked, Violation, World};
 
 /// Tables with a shard's own metadata.
-const OWN: [Table; 6] =
-    [Table::ShardTime, Table::Inbox, Table::NamespaceHere, Table::PostingsMade, Table::RefusedEntry, Table::TimeZones];
+const OWN: [Table; 7] = [
+    Table::ShardTime,
+    Table::Inbox,
+    Table::NamespaceHere,
+    Table::PostingsMade,
+    Table::RefusedEntry,
+    Table::TimeZones,
+    Table::Overrides,
+];
 /// Tables that keep a row of counters, whose key is only the table.
 const COUNTED: [Table; 2] = [Table::Outbox, Table::Quarantine];
 

@@ -71,3 +71,8 @@ fn a_standby_follows_a_split() {
 fn several_nodes_recover_their_cluster() {
     passes(&["1000007"], "splits");
 }
+
+#[test]
+fn settings_reach_every_shard_during_faults() {
+    passes(&["2000001"], "changes of settings");
+}

@@ -31,7 +31,7 @@ const PER_NODE: &str =
     "limits count for each node: divide the value by the number of nodes, and set it in `[frontend]`";
 const ARCHIVAL: &str = "closed workflows are deleted when their retention ends";
 const VISIBILITY: &str = "lists are built in";
-const CACHES: &str = "there is no cache to refresh";
+const CACHES: &str = "there is no such cache";
 const MANY_HOSTS: &str = "Everstep has one limit for all roles of a node";
 
 /// Temporal accepts a fraction as the burst ratio. Everstep needs an integer, and rounds up.
@@ -170,8 +170,8 @@ pub const KEYS: &[Key] = &[
     key("frontend.globalNamespaceRPS", OnlyOff(PER_NODE)),
     key("frontend.globalNamespaceRPS.visibility", OnlyOff(PER_NODE)),
     key("frontend.globalNamespaceCount", OnlyOff(PER_NODE)),
-    key("system.historyArchivalState", Unsupported(ARCHIVAL)),
-    key("system.visibilityArchivalState", Unsupported(ARCHIVAL)),
+    key("system.historyArchivalState", OnlyOff(ARCHIVAL)),
+    key("system.visibilityArchivalState", OnlyOff(ARCHIVAL)),
     key("system.advancedVisibilityWritingMode", Nothing(VISIBILITY)),
     key("system.secondaryVisibilityWritingMode", Nothing(VISIBILITY)),
     key("system.enableReadVisibilityFromES", Nothing(VISIBILITY)),

@@ -61,7 +61,9 @@ pub fn translate(name: &str, value: &Value) -> Result<Meaning, String> {
         Some(Rule::Always(fixed)) if truth(value) == Some(*fixed) => NotNeeded(format!("it is always {fixed}")),
         Some(Rule::Always(fixed)) => NotSupported(format!("it is always {fixed}")),
         Some(Rule::Nothing(why)) => NotNeeded((*why).into()),
-        Some(Rule::OnlyOff(_)) if truth(value) == Some(false) || *value == 0 => NotNeeded("it is always off".into()),
+        Some(Rule::OnlyOff(_)) if truth(value) == Some(false) || *value == 0 || *value == "disabled" => {
+            NotNeeded("it is always off".into())
+        }
         Some(Rule::Unsupported(follows) | Rule::OnlyOff(follows)) => NotSupported((*follows).into()),
         None => match FAMILIES.iter().find(|(part, _)| name.to_lowercase().contains(part)) {
             Some((_, why)) => NotNeeded((*why).into()),
@@ -75,7 +77,10 @@ fn one(ours: &str, value: &Value) -> Result<Meaning, String> {
         let whole = ratio.ceil() as u64;
         return Ok(Meaning::Sets(vec![(ours.into(), whole.into())], Some(format!("is rounded up to {whole}"))));
     }
-    let (value, mut config) = (converted(ours, value)?, Config::default());
+    let (mut value, mut config) = (converted(ours, value)?, Config::default());
+    if ours.starts_with("limits.pending_") && value.as_i64().is_some_and(i64::is_negative) {
+        value = 0.into();
+    }
     set(&mut config, ours, &value)?;
     let (id_bytes, is_id) = (Config::default().limits.workflow_id_bytes, ours == "limits.workflow_id_bytes");
     if is_id && config.limits.workflow_id_bytes <= id_bytes {
@@ -126,6 +131,14 @@ fn set(config: &mut Config, key: &str, value: &Value) -> Result<(), String> {
     whole.pointer_mut(&pointer(key)).ok_or_else(|| format!("there is no {key}"))?.clone_from(value);
     *config = serde_json::from_value(whole).map_err(|_| format!("{value} is not a valid value"))?;
     Ok(())
+}
+
+/// Returns a translated value as a node's file has it.
+pub fn in_file(key: &str, value: &Value) -> Result<String, String> {
+    let mut config = Config::default();
+    set(&mut config, key, value)?;
+    let written = toml::Value::try_from(&config).map_err(|error| error.to_string())?;
+    Ok(key.split('.').try_fold(&written, toml::Value::get).map_or_else(|| value.to_string(), ToString::to_string))
 }
 
 fn truth(value: &Value) -> Option<bool> {
@@ -190,6 +203,14 @@ mod tests {
         assert_eq!(applied("limit.maxIDLength=2000").0.limits.workflow_id_bytes, 2000);
         assert_eq!(applied("limit.maxIDLength=255"), (Config::default(), None));
         assert!(applied("limit.maxIDLength=9000").1.is_some_and(|text| text.contains("4000 or less")));
+    }
+
+    #[test]
+    fn advice_for_the_file_is_valid_there() {
+        let (key, value) =
+            ("callbacks.allowed_addresses", serde_json::json!([{ "Pattern": "*", "AllowInsecure": true }]));
+        let line = format!("{key} = {}", in_file(key, &value).expect("a valid value"));
+        assert!(Config::parse(&line).expect(&line).callbacks.allowed_addresses[0].allow_insecure);
     }
 
     #[test]

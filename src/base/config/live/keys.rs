@@ -7,9 +7,10 @@ use serde::de::DeserializeOwned;
 use serde::Serialize;
 use toml::{Table, Value};
 
-use crate::config::{document, file, Config};
+use crate::config::{document, duration, file, Config};
 
 const VALUE_BYTES_MAX: usize = 64;
+const RUN_GAP_MAX: std::time::Duration = std::time::Duration::from_secs(3600);
 
 /// The narrowest scope for which a key can be set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -169,6 +170,11 @@ impl Key {
         if self.value(config).is_integer() && !self.is_size() && value.as_integer().is_none_or(i64::is_negative) {
             return Err(format!("{name}: {text:?} is not a whole number without a unit, 0 or more"));
         }
+        // A run keeps the delay that it was started with, so a mistake could not be taken back.
+        let time = value.as_str().and_then(|text| duration::parse(text).ok());
+        if self == Self::RunGapMin && time.is_some_and(|time| time > RUN_GAP_MAX) {
+            return Err(format!("{name} must be {} or less", duration::format(RUN_GAP_MAX)));
+        }
         self.put(config, value)
     }
 }
@@ -199,6 +205,7 @@ mod tests {
             (Key::RawHistory, "1"),
             (Key::ActivityRetryBackoffCoefficient, "nan"),
             (Key::MemoBytes, ""),
+            (Key::RunGapMin, "800000h"),
         ] {
             let error = key.set(&mut config, text).expect_err(text);
             assert!(error.starts_with(key.name()), "{error}");

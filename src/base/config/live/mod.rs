@@ -26,7 +26,7 @@ pub struct Resolved {
     by_name: HashMap<String, Arc<Config>>,
     by_id: HashMap<String, Arc<Config>>,
     /// The budget of a log entry that suffices for every scope.
-    entry_steps: u64,
+    pub entry_steps: u64,
     entry_bytes: u64,
 }
 

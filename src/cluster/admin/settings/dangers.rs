@@ -26,6 +26,18 @@ const DANGERS: [(Key, &str); 7] = [
     (Key::SearchAttributesTotalBytes, ATTRIBUTES),
     (Key::WorkflowIdBytes, "exceed it, and no request can name them any more"),
 ];
+/// The limits that harm only the workflows which are counted, so that there is no question without any.
+const OBSTACLES: [(Key, &str); 8] = [
+    (Key::BufferedBytes, STUCK),
+    (Key::PendingActivities, STUCK),
+    (Key::PendingChildren, STUCK),
+    (Key::PendingSignals, STUCK),
+    (Key::PendingCancels, STUCK),
+    (Key::PendingNexusOperations, STUCK),
+    (Key::Signals, "have reached it, and refuse further signals"),
+    (Key::UpdatesTotal, "have reached it, and refuse further updates"),
+];
+const STUCK: &str = "exceed it; their tasks can fail, or be quarantined for exceeding a log entry's budget";
 const ENDED: &str = "have reached it, and are terminated at their next step; so are others when they reach it";
 const ATTRIBUTES: &str = "exceed it; any workflow that does is terminated when it changes its search attributes";
 
@@ -56,8 +68,9 @@ pub(super) async fn of(
     let (deadline, mut totals) = (Instant::now() + COUNT_TIMEOUT, BTreeMap::<_, Option<(i64, i64)>>::new());
     for namespace in namespaces {
         let name = namespace.info.as_ref().map_or("", |info| &info.name);
-        let lowered =
-            Vec::from_iter(DANGERS.iter().filter_map(|(key, what)| Some((key, what, lowest(&by_node, name, *key)?))));
+        let lowered = Vec::from_iter(
+            DANGERS.iter().chain(&OBSTACLES).filter_map(|(key, what)| Some((key, what, lowest(&by_node, name, *key)?))),
+        );
         if lowered.is_empty() {
             continue;
         }
@@ -76,6 +89,8 @@ pub(super) async fn of(
                 .map(|((over, open), more)| (over + more.by_limit.get(key.field()).unwrap_or(&0), open + more.open));
         }
     }
+    totals
+        .retain(|(_, what), total| total.is_none_or(|(over, _)| over > 0) || DANGERS.iter().any(|(_, it)| it == *what));
     let sentences = totals.into_iter().map(|((change, what), total)| match total {
         Some((over, open)) => format!("{change}: {over} of {open} open workflows {what}."),
         None => format!("{change}. The workflows could not be counted in time: an unknown number {what}."),

@@ -64,9 +64,16 @@ impl AdminService {
             let namespace = namespaces.iter().find(|row| name(row).as_ref() == Some(&change.namespace));
             note(change, &stored, resolved.of(&change.namespace), namespace)
         });
+        let steps = [&Resolved::new(&live.file, &stored), &resolved].map(|it| it.entry_steps);
+        let growth = (steps[1] > steps[0]).then(|| {
+            format!(
+                "the budget of a log entry grows to {} steps, so one workflow can hold up its shard for longer",
+                steps[1]
+            )
+        });
         Ok(admin::PlanSettingsResponse {
             version: stored.version,
-            notes: notes.collect(),
+            notes: notes.chain(growth).collect(),
             dangers: dangers::of(&self.server, [&stored, &wanted], &status.nodes, &namespaces).await,
             unknown_namespaces: named.difference(&known).cloned().collect(),
         })
