@@ -29,9 +29,15 @@ pub fn check(kv: &MemoryKv, proposal: &Proposal, outcome: &Outcome, writes: &Wri
     if !spent.exceeds(most) || quarantine_ended_by(kv, proposal).is_some_and(|row| !row.releasing) {
         return Ok(());
     }
-    // A waiting task, or a row of a Tick or a sweep, that exceeds the budget is rolled back alone.
+    // A waiting task, a further message, or a row of a Tick or a sweep, that exceeds the budget is rolled back alone.
+    let kind = proposal.op.as_ref().and_then(|op| op.kind.as_ref());
+    let has_left_a_message = outcome.answer.repeat && matches!(kind, Some(Kind::Deliver(op)) if !op.later.is_empty());
     let has_waiting_task = proposal.reservations.iter().any(|reservation| reservation.task.is_some());
-    require(is_reject(&outcome.answer) || has_waiting_task || has_more(&outcome.answer), NAME, || what(most))?;
+    require(
+        is_reject(&outcome.answer) || has_waiting_task || has_left_a_message || has_more(&outcome.answer),
+        NAME,
+        || what(most),
+    )?;
 
     // Allows some overshoot: a single step of work is not interrupted, and may copy the op or a row several times.
     // Recording the refusal also gets part of a second budget.
