@@ -143,3 +143,6 @@ def test_the_compose_service_becomes_healthy_and_has_temporals_metrics(tmp_path)
         assert total("service_error_with_type", error_type="serviceerror_WorkflowExecutionAlreadyStarted") == 2
         assert total("task_schedule_to_start_latency_count", taskqueue="orders", task_type="Workflow") == 1
         assert total("workflow_success", taskqueue="orders", workflowType="Order", service_name="history") == 1
+        server.cli("workflow start -w nightly --type Nightly -t none")
+        server.cli("workflow terminate -w nightly")
+        assert [total("workflow_terminate", workflowType="Nightly") for _ in range(2)] == [0, 1]

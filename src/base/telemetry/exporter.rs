@@ -90,7 +90,7 @@ pub fn response() -> Option<Response> {
 }
 
 fn render(handle: &PrometheusHandle) -> Response {
-    ([(CONTENT_TYPE, TEXT_FORMAT)], page(handle)).into_response()
+    ([(CONTENT_TYPE, TEXT_FORMAT)], super::tasks::scrape(|| page(handle))).into_response()
 }
 
 fn page(handle: &PrometheusHandle) -> String {

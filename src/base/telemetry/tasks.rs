@@ -1,12 +1,12 @@
 //! Counts polls, closed runs and the outcomes of tasks, with Temporal's names and labels.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::hash::{BuildHasher, Hash};
 use std::sync::LazyLock;
 use std::time::Duration;
 
 use metrics::Label;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use proto::temporal::api::enums::v1::{TimeoutType, WorkflowExecutionStatus as Status};
 use statemachine::retry_policy::timeout_name;
 use statemachine::time::SECOND;
@@ -25,6 +25,16 @@ struct Named(RwLock<HashSet<u64>>);
 
 static QUEUES: LazyLock<Named> = LazyLock::new(Named::default);
 static TYPES: LazyLock<Named> = LazyLock::new(Named::default);
+
+/// The outcomes of which `rate()` must not miss the first one.
+const FAILURES: [Ending; 4] = [
+    Ending::Run(Status::Failed),
+    Ending::Run(Status::TimedOut),
+    Ending::Run(Status::Terminated),
+    Ending::ActivityFailed,
+];
+/// The failures in series that are newer than the last scrape, if there was one.
+static UNSCRAPED: Mutex<Option<HashMap<Labels, [u64; FAILURES.len()]>>> = Mutex::new(None);
 
 impl Named {
     fn admits(&self, names: impl Hash, when_new: impl FnOnce()) -> bool {
@@ -137,8 +147,31 @@ fn omitted(namespace: String) -> Labels {
 
 /// Counts a closed run, or the outcome of a task.
 pub fn ended(names: Labels, ending: Ending) {
-    let is_named = TYPES.admits(&names, || begin_endings(&names));
+    let is_named = TYPES.admits(&names, || {
+        begin_endings(&names);
+        UNSCRAPED.lock().iter_mut().for_each(|all| all.extend([(names.clone(), [0; FAILURES.len()])]));
+    });
+    if let Some(at) = FAILURES.iter().position(|it| *it == ending) {
+        if let Some(held) = UNSCRAPED.lock().as_mut().and_then(|all| all.get_mut(&names)) {
+            held[at] += 1;
+            return;
+        }
+    }
     count(if is_named { names } else { omitted(names.namespace) }, ending, 1);
+}
+
+/// Renders a scrape, and then counts the failures whose series it has shown with 0.
+pub(super) fn scrape(render: impl FnOnce() -> String) -> String {
+    let held = UNSCRAPED.lock().replace(HashMap::new());
+    let page = render();
+    for (names, counts) in held.into_iter().flatten() {
+        FAILURES
+            .into_iter()
+            .zip(counts)
+            .filter(|(_, more)| *more > 0)
+            .for_each(|(ending, more)| count(names.clone(), ending, more));
+    }
+    page
 }
 
 fn count(names: Labels, ending: Ending, more: u64) {
