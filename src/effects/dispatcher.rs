@@ -66,7 +66,6 @@ impl EffectDispatcher {
     /// system shard.
     pub fn configure_all(&self) {
         self.parts.directory.update_settings();
-        self.parts.directory.warn_of_ignored_limits();
         let Some(rows) = self.parts.directory.local(SYSTEM_SHARD) else { return };
         match tables::queue_configs(&rows, None, usize::MAX) {
             Ok(rows) => self.parts.matching.configure(rows.into_iter().filter_map(queue_and_config).collect()),

@@ -122,14 +122,9 @@ async fn get(frontend: &Frontend, call: Call<GetMigrationRequest>) -> Result<Get
         let read = GetLastOutcome { namespace_id: namespace.id.clone(), schedule_id: request.last_outcome_of.clone() };
         last_outcome = Some(frontend.read(&namespace.id, &request.last_outcome_of, read, deadline).await?);
     }
-    let mut limits = config.core_limits().to_proposal();
-    if !frontend.has(Rule::LiveSettings) {
-        // The state machine ignores them.
-        limits.by_name.clear();
-    }
     Ok(GetMigrationResponse {
         namespace,
-        limits: Some(limits),
+        limits: Some(config.core_limits().to_proposal()),
         queues,
         settings: everstep_base::config::live::changed(&config),
         message_bytes_max: config.frontend.message_bytes_max as u64,

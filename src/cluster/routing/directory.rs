@@ -217,15 +217,10 @@ impl Directory {
     /// Brings the live settings up to date with the system shard.
     pub fn update_settings(&self) {
         let report = |fault: &statemachine::Fault| tracing::error!(%fault, "cannot read the system shard");
-        self.live.update(|| tables::settings(&self.local(SYSTEM_SHARD)?).inspect_err(report).ok());
-    }
-
-    /// Logs the limits in this node's file that the state machine ignores in the cluster's data format.
-    pub fn warn_of_ignored_limits(&self) {
-        let keys = Vec::from_iter(self.live.file.core_limits().to_proposal().by_name.into_keys());
-        if !keys.is_empty() && self.cluster().is_some() && !self.format().has(Rule::LiveSettings) {
-            tracing::warn!(?keys, "these settings apply to the commands of workflows only from data format 4 on");
-        }
+        self.live.update(|| {
+            let stored = tables::settings(&self.local(SYSTEM_SHARD)?).inspect_err(report).ok()?;
+            Some((stored, self.cluster().is_none() || self.format().has(Rule::LiveSettings)))
+        });
     }
 
     /// Returns the members that are not known to be down, including this node.

@@ -47,8 +47,9 @@ fn needed(run: &state::Run, limit: &str) -> i64 {
     let attributes = run.search_attributes.as_ref();
     let values = attributes.into_iter().flat_map(|all| all.indexed_fields.values());
     match limit {
-        "history_events" => run.next_event_id,
-        "history_bytes" | "blob_bytes" => run.history_size + 1,
+        "history_events" => run.next_event_id + i64::from(run.buffered_events),
+        "history_bytes" | "blob_bytes" => run.history_size + run.buffered_bytes + 1,
+        "search_attributes" => values.count() as i64,
         "memo_bytes" => run.memo.as_ref().map_or(0, Message::encoded_len) as i64,
         "search_attribute_value_bytes" => values.map(|value| value.data.len()).max().unwrap_or(0) as i64,
         "search_attributes_total_bytes" => attributes.map_or(0, Message::encoded_len) as i64,

@@ -83,7 +83,7 @@ fn one(ours: &str, value: &Value) -> Result<Meaning, String> {
     }
     set(&mut config, ours, &value)?;
     let (id_bytes, is_id) = (Config::default().limits.workflow_id_bytes, ours == "limits.workflow_id_bytes");
-    if is_id && config.limits.workflow_id_bytes <= id_bytes {
+    if is_id && config.limits.workflow_id_bytes < id_bytes {
         return Ok(Meaning::NotNeeded(format!("ids of up to {id_bytes} bytes are always accepted")));
     }
     if let Err(why) = config.limits.check_bounds().and(config.defaults.check_bounds()) {
@@ -103,7 +103,7 @@ fn retries(kind: &str, policy: &Value) -> Result<Meaning, String> {
         ("MaximumAttempts", "maximum_attempts"),
     ];
     let mut given = Vec::from_iter(policy.as_object().ok_or_else(|| format!("{policy} is not a map"))?);
-    let mut all = Vec::new();
+    let (mut all, mut config) = (Vec::new(), Config::default());
     for (theirs, field) in FIELDS {
         let ours = format!("defaults.{kind}_retry_{field}");
         let is_it =
@@ -112,7 +112,11 @@ fn retries(kind: &str, policy: &Value) -> Result<Meaning, String> {
             Some((name, value)) => converted(&ours, value).map_err(|error| format!("{name}: {error}"))?,
             None => default_of(&ours),
         };
+        set(&mut config, &ours, &value)?;
         all.push((ours, value));
+    }
+    if let Err(why) = config.defaults.check_bounds() {
+        return Ok(Meaning::NotSupported(format!("{why}, so the policy keeps its values")));
     }
     Ok(Meaning::Sets(all, given.first().map(|(name, _)| format!("has the unknown field {name:?}, which is ignored"))))
 }

@@ -28,6 +28,8 @@ pub struct Resolved {
     /// The budget of a log entry that suffices for every scope.
     pub entry_steps: u64,
     entry_bytes: u64,
+    /// The defaults that replace values of the file.
+    postponed: BTreeMap<String, String>,
 }
 
 impl Resolved {
@@ -41,7 +43,7 @@ impl Resolved {
         }
         let budgets = by_name.values().chain([&cluster, file]).map(|config| config.core_limits());
         let (entry_steps, entry_bytes) = budgets.map(|it| (it.entry_steps, it.entry_bytes)).max().unwrap_or_default();
-        Self { version: stored.version, cluster, by_name, by_id, entry_steps, entry_bytes }
+        Self { version: stored.version, cluster, by_name, by_id, entry_steps, entry_bytes, postponed: BTreeMap::new() }
     }
 
     pub fn of(&self, namespace: &str) -> &Arc<Config> {
@@ -106,13 +108,28 @@ impl LiveConfig {
         Arc::new(Self { changed_in_file: changed(&file), file, current })
     }
 
-    /// Takes over the settings that `read` returns. Calls take turns, so that an older read never replaces a newer one.
-    pub fn update(&self, read: impl FnOnce() -> Option<Settings>) {
+    /// Takes over the settings that `read` returns, and whether the data format has limits by name. Without those, requests
+    /// keep to the defaults that the state machine uses. Calls take turns, so that an older read never replaces a newer one.
+    pub fn update(&self, read: impl FnOnce() -> Option<(Settings, bool)>) {
         let mut current = self.current.upgradable_read();
-        if let Some(stored) = read().filter(|stored| stored.version != current.version) {
-            let resolved = Resolved::new(&self.file, &stored);
-            current.with_upgraded(|current| *current = resolved);
+        let Some((stored, has_names)) = read() else { return };
+        let by_name = self.file.core_limits().to_proposal().by_name;
+        let keys = Key::ALL.iter().filter(|key| !has_names && by_name.contains_key(key.field()));
+        let postponed = BTreeMap::from_iter(keys.map(|key| (key.name().to_owned(), key.get(&Config::default()))));
+        if stored.version == current.version && postponed == current.postponed {
+            return;
         }
+        if !postponed.is_empty() {
+            tracing::warn!(keys = ?postponed.keys(), "these settings keep their defaults until data format 4");
+        }
+        let file = Arc::new(with_values(Config::clone(&self.file), postponed.iter()));
+        let resolved = Resolved { postponed, ..Resolved::new(&file, &stored) };
+        current.with_upgraded(|current| *current = resolved);
+    }
+
+    /// Returns the keys of the file that wait for a newer data format.
+    pub fn postponed(&self) -> Vec<String> {
+        self.current.read().postponed.keys().cloned().collect()
     }
 
     pub fn version(&self) -> i64 {
@@ -135,5 +152,19 @@ impl LiveConfig {
     /// Returns the steps in a log entry's budget.
     pub fn entry_steps(&self) -> u64 {
         self.current.read().entry_steps
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_limits_wait_for_their_format() {
+        let live = LiveConfig::new(Config::parse("limits = { workflow_id_bytes = 2000, signals = 5 }").expect("valid"));
+        for (has_names, id_bytes) in [(false, 1000), (true, 2000)] {
+            live.update(|| Some((Settings::default(), has_names)));
+            assert_eq!((live.cluster().limits.workflow_id_bytes, live.cluster().limits.signals), (id_bytes, 5));
+        }
     }
 }

@@ -27,7 +27,8 @@ const DANGERS: [(Key, &str); 7] = [
     (Key::WorkflowIdBytes, "exceed it, and no request can name them any more"),
 ];
 /// The limits that harm only the workflows which are counted, so that there is no question without any.
-const OBSTACLES: [(Key, &str); 8] = [
+const OBSTACLES: [(Key, &str); 9] = [
+    (Key::SearchAttributes, "exceed it, and cannot continue as new"),
     (Key::BufferedBytes, STUCK),
     (Key::PendingActivities, STUCK),
     (Key::PendingChildren, STUCK),
@@ -78,9 +79,7 @@ pub(super) async fn of(
         let search = CountOverLimits { namespace_id: namespace.id.clone(), limits };
         let counted = server.router.search(search, Consistency::Linearizable, deadline).await.ok();
         for (key, what, (_, text)) in lowered {
-            let is_own = settings
-                .iter()
-                .any(|stored| stored.scopes.get(name).is_some_and(|it| it.values.contains_key(key.name())));
+            let is_own = settings.iter().any(|stored| is_set(stored, name, *key));
             let change =
                 format!("{} falls to {text} for {}", key.name(), scope_name(if is_own { name } else { CLUSTER }));
             let total = totals.entry((change, what)).or_insert(Some((0, 0)));
@@ -95,7 +94,20 @@ pub(super) async fn of(
         Some((over, open)) => format!("{change}: {over} of {open} open workflows {what}."),
         None => format!("{change}. The workflows could not be counted in time: an unknown number {what}."),
     });
-    sentences.collect()
+    sentences.chain(of_unknown_files(settings, nodes)).collect()
+}
+
+/// Returns a sentence for each limit that falls back to the file of a node which is down.
+fn of_unknown_files([before, after]: [&Settings; 2], nodes: &[NodeStatus]) -> Vec<String> {
+    let Some(down) = nodes.iter().find(|node| !node.up) else { return Vec::new() };
+    let is_unset = |key: Key| before.scopes.keys().any(|name| is_set(before, name, key) && !is_set(after, name, key));
+    let keys = DANGERS.iter().chain(&OBSTACLES).filter(|(key, _)| is_unset(*key) && !is_set(after, CLUSTER, *key));
+    let unknown = format!("node {} is down; a lower value in its file can end or block workflows", down.node_id);
+    keys.map(|(key, _)| format!("{} falls back to the nodes' files, and {unknown}.", key.name())).collect()
+}
+
+fn is_set(stored: &Settings, namespace: &str, key: Key) -> bool {
+    stored.scopes.get(namespace).is_some_and(|scope| scope.values.contains_key(key.name()))
 }
 
 /// Returns the lowest value to which a namespace's limit falls on any node, as a number and as text.
@@ -103,4 +115,21 @@ fn lowest(by_node: &[[Resolved; 2]], namespace: &str, key: Key) -> Option<(i64, 
     let limit = |resolved: &Resolved| resolved.of(namespace).core_limits().get(key.field());
     let falling = by_node.iter().filter(|[before, after]| limit(after) < limit(before));
     falling.filter_map(|[_, after]| Some((limit(after)?, key.get(after.of(namespace))))).min()
+}
+
+#[cfg(test)]
+mod tests {
+    use statemachine::settings::Scope;
+
+    use super::*;
+
+    #[test]
+    fn an_unset_asks_while_a_file_is_unknown() {
+        let scope =
+            Scope { values: [(Key::HistoryEvents.name().into(), Default::default())].into(), ..Default::default() };
+        let (set, unset) = (Settings { version: 1, scopes: [("shop".into(), scope)].into() }, Settings::default());
+        let questions = |change, up| of_unknown_files(change, &[NodeStatus { up, ..Default::default() }]).len();
+        assert_eq!(questions([&set, &unset], false), 1);
+        assert_eq!([questions([&set, &unset], true), questions([&unset, &set], false)], [0, 0]);
+    }
 }

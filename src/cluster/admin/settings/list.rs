@@ -4,7 +4,7 @@ use everstep_base::config::live::Key;
 use everstep_base::config::Config;
 use proto::everstep::admin::v1::{ListSettingsRequest, ListSettingsResponse, NodeStatus, Setting};
 use statemachine::settings::{Value, CLUSTER};
-use statemachine::{state, tables};
+use statemachine::{state, tables, Format, Rule};
 use tonic::Status;
 
 use super::internal;
@@ -13,6 +13,19 @@ use crate::AdminService;
 /// Returns the quota of `everstep namespace limits` that takes a key's place.
 pub(super) fn quota(key: Key, namespace: Option<&state::Namespace>) -> Option<u32> {
     Some(namespace?.limits?.requests_per_second).filter(|rate| *rate > 0 && key == Key::NamespaceRequestsPerSecond)
+}
+
+fn tells_values(node: &NodeStatus) -> bool {
+    node.up && Format::from_number(node.format).unwrap_or(Format::NEWEST).has(Rule::LiveSettings)
+}
+
+fn note(node: &NodeStatus, version: i64) -> Option<String> {
+    let state = match (node.up, tells_values(node)) {
+        (false, _) => "is down, so its values are unknown",
+        (true, false) => "runs an earlier version, so its values are unknown",
+        (true, true) => (node.settings_version < version).then_some("lacks the latest change")?,
+    };
+    Some(format!("node {} {state}", node.node_id))
 }
 
 impl AdminService {
@@ -41,7 +54,7 @@ impl AdminService {
             let in_file =
                 |node: &NodeStatus| (node.node_id, node.file_settings.get(key.name()).unwrap_or(&default).clone());
             let other_nodes =
-                nodes.iter().filter(|node| node.up).map(in_file).filter(|(_, text)| *text != own).collect();
+                nodes.iter().filter(|node| tells_values(node)).map(in_file).filter(|(_, text)| *text != own).collect();
             Setting {
                 source: if own == default { "default" } else { "file" }.into(),
                 value: Some(plain(own)),
@@ -62,13 +75,8 @@ impl AdminService {
                 .notes
                 .extend(scope.namespace_id.is_empty().then(|| format!("the namespace {other:?} does not exist yet")));
         }
-        for node in nodes.iter().filter(|node| !node.up || node.settings_version < stored.version) {
-            listed.notes.push(format!(
-                "node {} {}",
-                node.node_id,
-                if node.up { "lacks the latest change" } else { "is down, so its values are unknown" }
-            ));
-        }
+        listed.notes.extend(nodes.iter().filter_map(|node| note(node, stored.version)));
+        listed.notes.extend(live.postponed().iter().map(|key| format!("{key} keeps its default until data format 4")));
         Ok(listed)
     }
 }

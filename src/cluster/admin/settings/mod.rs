@@ -46,6 +46,7 @@ impl AdminService {
         request: admin::PlanSettingsRequest,
     ) -> Result<admin::PlanSettingsResponse, Status> {
         self.require("live settings", Rule::LiveSettings).await?;
+        self.server.directory.read_only().map_or(Ok(()), |why| Err(Status::failed_precondition(why.explain())))?;
         let (stored, rows) = self.stored_settings().await?;
         let wanted = changed(stored.clone(), &request.changes, "").map_err(Status::invalid_argument)?;
         let namespaces = tables::namespaces(&rows, None, usize::MAX).map_err(internal)?;
