@@ -39,7 +39,8 @@ impl References {
         }
         run.info.parent_execution.iter().for_each(|parent| all.add(parent));
         all.mark_as_read(&run.execution, run.is_open());
-        if !matches!(run.info.status(), Status::Completed | Status::Canceled) {
+        let is_reset = run.rest.workflow_extended_info.as_ref().is_some_and(|info| !info.reset_run_id.is_empty());
+        if is_reset || !matches!(run.info.status(), Status::Completed | Status::Canceled) {
             all.add(&run.execution);
         }
         all

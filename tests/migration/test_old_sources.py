@@ -52,8 +52,11 @@ def test_an_old_source_hides_no_worker_and_no_waiting_action(tmp_path):
 
         await eventually(has_waiting_actions)
         await commands.run("import check")
-        await source.get_schedule_handle("busy").trigger()
-        assert "were triggered" in reasons(await commands.run("import check", code=1))["busy"]
+        await source.get_schedule_handle("busy").pause()
+        await asyncio.sleep(4)
+        await source.get_schedule_handle("busy").unpause()
+        assert "has skipped" in reasons(await Commands(cluster, temporal, "shop").run("import check", code=1))["busy"]
+        assert "last changed" in reasons(await commands.run("import check", code=1))["busy"]
         older.version = "1.19.1"
         assert "needs Temporal 1.20 or later" in await commands.run("import check", code=1)
 

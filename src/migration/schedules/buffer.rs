@@ -3,7 +3,7 @@
 use proto::temporal::api::enums::v1::ScheduleOverlapPolicy as Policy;
 use proto::temporal::api::schedule::v1::ScheduleInfo;
 use statemachine::schedule::import::continues_after;
-use statemachine::time::{nanos_or_zero, SECOND};
+use statemachine::time::{nanos_or_zero, MILLISECOND, SECOND};
 
 use super::{scheduler, times, Schedule, LAG_MAX};
 use crate::report::Problem;
@@ -24,29 +24,59 @@ pub async fn waiting_times(server: &Server, id: &str, schedule: &Schedule) -> Re
     Ok(times(server, id, after, until).await?.len().min(schedule.waiting_times_max()))
 }
 
-/// Reports the waiting actions that a target would not find again. No server describes them, so a target takes the times
-/// that follow the last action.
+/// Returns the span of times that a migration's pause has dropped, although a later action has started since. A pause does
+/// not hold back actions that were backfilled or triggered.
+pub fn passed_over(schedule: &Schedule) -> Option<(i64, i64)> {
+    let (pause, info) =
+        (schedule.pause.filter(|_| schedule.policies().overlap_policy() == Policy::BufferAll)?, schedule.info());
+    let at = info.recent_actions.iter().position(|action| time_of(action.actual_time) > pause.time)?;
+    let (before, first) = (&info.recent_actions[at.checked_sub(1)?], &info.recent_actions[at]);
+    let still_runs = before.start_workflow_result.as_ref().is_some_and(|run| info.running_workflows.contains(run));
+    let span = (pause.taken_until.max(time_of(before.schedule_time)), time_of(first.schedule_time) - MILLISECOND);
+    (!still_runs && span.0 < span.1).then_some(span)
+}
+
+/// Reports a schedule whose waiting actions a target would not find again. No server describes them, so a target takes the
+/// times that follow the last action.
 pub async fn report_buffer(server: &Server, id: &str, schedule: &Schedule, report: &mut Report) -> Result<(), Failed> {
-    let info = schedule.info();
-    if schedule.hides_buffer(server)
-        && scheduler::may_have_other_actions(server, id, &info, schedule.policies().overlap_policy()).await?
-    {
-        let reason = "actions may wait that were triggered, backfilled or due before its last update; it would move without them";
-        report.problem(Problem::new("schedule", id, reason));
-    }
-    if info.buffer_size > 0 {
-        let until = schedule.pause.map_or_else(now, |pause| pause.time + LAG_MAX);
-        let found = times(server, id, continues_after(&info, schedule.taken_until()), until).await?.len();
-        // Of the times that wait for a workflow to be stopped, only the last one starts.
-        let stops = matches!(schedule.policies().overlap_policy(), Policy::CancelOther | Policy::TerminateOther);
-        let lost = if stops { 1 } else { info.buffer_size } - found.min(schedule.waiting_times_max()) as i64;
-        if lost > 0 {
-            let reason =
-                format!("{lost} of its waiting actions were triggered, backfilled or due before its last update; it would move without them");
-            report.problem(Problem::new("schedule", id, reason));
-        }
+    if let Some(how) = difference(server, id, schedule).await? {
+        let advice = "let it catch up, or it moves with all times since its last action or update instead";
+        report.problem(Problem::new("schedule", id, format!("{how}; {advice}")));
     }
     Ok(())
+}
+
+async fn difference(server: &Server, id: &str, schedule: &Schedule) -> Result<Option<String>, Failed> {
+    let (info, policy) = (schedule.info(), schedule.policies().overlap_policy());
+    if schedule.hides_buffer(server) && scheduler::may_have_other_actions(server, id, &info, policy).await? {
+        return Ok(Some("actions may wait that were triggered, backfilled or due before it was last changed".into()));
+    }
+    if let Some((after, until)) = passed_over(schedule) {
+        if !times(server, id, after, until).await?.is_empty() {
+            return Ok(Some("an action has overtaken times of an interrupted `finish`".into()));
+        }
+    }
+    if info.buffer_size == 0 {
+        return Ok(None);
+    }
+    let until = schedule.pause.map_or(schedule.read_at, |pause| pause.time);
+    let handled = if schedule.pause.is_some() {
+        scheduler::handled(server, id, until - LAG_MAX, true).await?
+    } else {
+        Some(now())
+    };
+    let found =
+        times(server, id, continues_after(&info, schedule.taken_until()), handled.unwrap_or(until + LAG_MAX)).await?;
+    // Of the times that wait for a workflow to be stopped, only the last one starts.
+    let stops = matches!(policy, Policy::CancelOther | Policy::TerminateOther);
+    let lost = if stops { 1 } else { info.buffer_size } - found.len().min(schedule.waiting_times_max()) as i64;
+    let skipped = found.iter().filter(|time| **time < until - LAG_MAX).count() as i64 - info.buffer_size;
+    Ok(if lost > 0 {
+        Some(format!("{lost} of its waiting actions were triggered, backfilled or due before its last update"))
+    } else {
+        (skipped > 0 && policy == Policy::BufferAll && !schedule.state().paused)
+            .then(|| format!("it has skipped {skipped} times among those that wait"))
+    })
 }
 
 /// Reports the times that an import would skip, because it takes them anew after the catch-up window has passed.

@@ -4,30 +4,28 @@
 //! note. So nothing is lost if the command is killed.
 
 mod buffer;
+mod resume;
 mod scheduler;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use everstep_base::client::MIGRATION_CLIENT;
-use futures::{StreamExt, TryStreamExt};
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::enums::v1::{ScheduleOverlapPolicy as Policy, WorkflowExecutionStatus as Status};
 use proto::temporal::api::schedule::v1::schedule_action::Action;
-use proto::temporal::api::schedule::v1::{
-    BackfillRequest, Schedule as Definition, ScheduleActionResult, ScheduleInfo, SchedulePatch, SchedulePolicies,
-    ScheduleState,
-};
+use proto::temporal::api::schedule::v1::{ScheduleInfo, SchedulePatch, SchedulePolicies, ScheduleState};
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use proto::temporal::api::workflowservice::v1::{
     DescribeScheduleRequest, DescribeScheduleResponse, ListScheduleMatchingTimesRequest, ListSchedulesRequest,
-    PatchScheduleRequest, UpdateScheduleRequest,
+    PatchScheduleRequest,
 };
 use statemachine::schedule::import::continues_after;
 use statemachine::time::{nanos_of_timestamp, nanos_or_zero, timestamp, MILLISECOND, SECOND};
 use tokio::time::Instant;
 
 pub use self::buffer::{report_buffer, report_catchup};
+pub use self::resume::resume_all;
 pub use self::scheduler::last_outcome;
 use super::report::{Problem, Report};
 use super::server::{Failed, Server};
@@ -40,10 +38,6 @@ const NOTE_SEPARATOR: &str = "; earlier note: ";
 const NOTE_BYTES_MAX: usize = 1000;
 /// How far the source's clock may be behind. Times in this span that have started no workflow are taken again.
 const LAG_MAX: i64 = SECOND;
-/// How long a server takes to work off a short backfill.
-const BACKFILL_TIME: Duration = Duration::from_millis(500);
-/// How long Temporal may take to handle a request to a schedule.
-const DELAY_MAX: i64 = 60 * SECOND;
 /// How long a schedule may take to learn that its workflow has closed, and how often it is asked.
 const REFRESH_MAX: Duration = Duration::from_secs(10);
 const REFRESH_INTERVAL: Duration = Duration::from_millis(250);
@@ -53,6 +47,8 @@ const PAGE: i32 = 1000;
 pub struct Schedule {
     pub described: DescribeScheduleResponse,
     pub pause: Option<Pause>,
+    /// When the description was asked for.
+    read_at: i64,
 }
 
 /// A migration's pause of a schedule.
@@ -81,14 +77,14 @@ impl Pause {
 }
 
 impl Schedule {
-    fn new(mut described: DescribeScheduleResponse) -> Self {
+    fn new(mut described: DescribeScheduleResponse, read_at: i64) -> Self {
         let state = described.schedule.get_or_insert_default().state.get_or_insert_default();
         let paused = Pause::parse(&state.notes).filter(|_| state.paused).map(|(time, note)| (time, note.to_owned()));
         let pause = paused.map(|(time, note)| {
             (state.paused, state.notes) = (false, note);
             time
         });
-        Self { described, pause }
+        Self { described, pause, read_at }
     }
 
     /// Returns whether a migration or a user has paused the schedule.
@@ -188,7 +184,8 @@ pub async fn report_unlisted(server: &Server, named: &BTreeSet<String>, report: 
 
 pub async fn describe(server: &Server, id: &str) -> Result<Option<Schedule>, Failed> {
     let request = DescribeScheduleRequest { namespace: server.namespace.clone(), schedule_id: id.into() };
-    let Some(mut schedule) = server.find(request).await?.map(Schedule::new) else { return Ok(None) };
+    let read_at = now();
+    let Some(mut schedule) = server.find(request).await?.map(|it| Schedule::new(it, read_at)) else { return Ok(None) };
     if schedule.hides_buffer(server)
         && scheduler::lets_wait(schedule.policies().overlap_policy())
         && !schedule.state().paused
@@ -259,11 +256,6 @@ async fn patch(server: &Server, id: &str, patch: SchedulePatch) -> Result<(), Fa
         .map(drop)
 }
 
-/// Waits for a moment early in a second. Times without jitter are whole seconds, so none is due during the next requests.
-async fn between_times() {
-    tokio::time::sleep(Duration::from_nanos((SECOND + SECOND / 20 - now() % SECOND).unsigned_abs())).await;
-}
-
 /// Pauses a schedule unless it is paused, and returns it as it is then.
 pub async fn pause(server: &Server, id: &str) -> Result<Option<Schedule>, Failed> {
     let mut before = now() - LAG_MAX;
@@ -292,96 +284,6 @@ async fn times(server: &Server, id: &str, after: i64, until: i64) -> Result<Vec<
         end_time: Some(timestamp(until.max(after + MILLISECOND))),
     };
     Ok(server.find(request).await?.unwrap_or_default().start_time.iter().map(nanos_of_timestamp).collect())
-}
-
-/// Ends the pause of a migration, and backfills the times that have passed during it.
-async fn resume(server: &Server, id: &str) -> Result<(), Failed> {
-    between_times().await;
-    let Some(schedule) = describe(server, id).await? else { return Ok(()) };
-    let Some(pause) = schedule.pause else { return Ok(()) };
-    if schedule.state().paused {
-        return patch(server, id, SchedulePatch { pause: schedule.state().notes, ..Default::default() }).await;
-    }
-    let taken_until = if schedule.info().buffer_size > 0 { pause.time } else { pause.taken_until };
-    // The pause may be older than a schedule that an export has created.
-    let after = continues_after(&ScheduleInfo { buffer_size: 0, create_time: None, ..schedule.info() }, taken_until);
-    let (mut state, mut until) = (schedule.state(), now());
-    if schedule.jitter() > 0 && time_of(schedule.info().create_time) > pause.time {
-        // A new schedule does not take a nominal time from before its creation, even if jitter delays it until later.
-        let latest = until.saturating_add(schedule.jitter());
-        let (all, own) = (times(server, id, after, latest).await?, times(server, id, until, latest).await?);
-        until = all.into_iter().find(|time| *time > until && !own.contains(time)).unwrap_or(until);
-    }
-    if !state.limited_actions {
-        let may_lag = !server.is_everstep() && schedule.jitter() == 0;
-        // After an update, nothing would tell the waiting times apart from triggered actions.
-        let has_buffer = schedule.info().buffer_size > 0 || schedule.policies().overlap_policy() == Policy::BufferAll;
-        if may_lag && !has_buffer && !times(server, id, until, until + DELAY_MAX).await?.is_empty() {
-            return resume_before_next_time(server, id, schedule, (after, until)).await;
-        }
-        let unpause = if state.notes.is_empty() { "Resumed by everstep".into() } else { state.notes };
-        return patch(server, id, SchedulePatch { unpause, ..backfill(after, until) }).await;
-    }
-    // A backfill neither obeys a limit of actions nor counts against it. An interrupted command may have made one.
-    let is_backfilled = |action: &&ScheduleActionResult| time_of(action.actual_time) > pause.time + LAG_MAX;
-    let backfilled = schedule.info().recent_actions.iter().filter(is_backfilled).count();
-    state.remaining_actions = (state.remaining_actions - backfilled as i64).max(0);
-    let mut missed = times(server, id, after, until).await?;
-    missed.truncate(usize::try_from(state.remaining_actions).unwrap_or_default());
-    if let Some(last) = missed.last() {
-        patch(server, id, backfill(after, *last)).await?;
-        tokio::time::sleep(BACKFILL_TIME).await;
-        // The overlap policy may have skipped some.
-        let actions = |schedule: &Schedule| schedule.info().action_count + schedule.info().buffer_size;
-        let used = describe(server, id).await?.map_or(0, |later| actions(&later) - actions(&schedule));
-        state.remaining_actions -= used.clamp(0, missed.len() as i64);
-    }
-    set_state(server, id, schedule, state).await
-}
-
-/// Resumes a schedule of Temporal that is soon due. Temporal skips the times until it gets round to the request, and tells
-/// when that was only for an update.
-async fn resume_before_next_time(
-    server: &Server,
-    id: &str,
-    schedule: Schedule,
-    (after, until): (i64, i64),
-) -> Result<(), Failed> {
-    let state = schedule.state();
-    let pause = Pause { taken_until: until, time: until }.note(&state.notes);
-    patch(server, id, SchedulePatch { pause, ..backfill(after, until) }).await?;
-    set_state(server, id, schedule, state).await?;
-    let resumed = describe(server, id).await?.map_or(0, |schedule| time_of(schedule.info().update_time));
-    if resumed > until + MILLISECOND {
-        patch(server, id, backfill(until, resumed)).await?;
-    }
-    Ok(())
-}
-
-fn backfill(after: i64, until: i64) -> SchedulePatch {
-    let (start_time, end_time) = (Some(timestamp(after + MILLISECOND)), Some(timestamp(until)));
-    SchedulePatch {
-        backfill_request: vec![BackfillRequest { start_time, end_time, overlap_policy: 0 }],
-        ..Default::default()
-    }
-}
-
-async fn set_state(server: &Server, id: &str, schedule: Schedule, state: ScheduleState) -> Result<(), Failed> {
-    let definition = schedule.described.schedule.unwrap_or_default();
-    let request = UpdateScheduleRequest {
-        namespace: server.namespace.clone(),
-        schedule_id: id.into(),
-        schedule: Some(Definition { state: Some(state), ..definition }),
-        identity: MIGRATION_CLIENT.into(),
-        request_id: uuid::Uuid::new_v4().to_string(),
-        ..Default::default()
-    };
-    server.find(request).await.map(drop)
-}
-
-pub async fn resume_all(server: &Server, ids: Vec<String>) -> anyhow::Result<()> {
-    let ids = futures::stream::iter(ids).map(Ok);
-    Ok(ids.try_for_each_concurrent(runs::CONCURRENCY, |id| async move { resume(server, &id).await }).await?)
 }
 
 #[cfg(test)]

@@ -3,9 +3,10 @@
 use everstep_base::client::MIGRATION_CLIENT;
 use proto::everstep::migration::v1::LastOutcome;
 use proto::temporal::api::common::v1::{Payloads, WorkflowExecution};
-use proto::temporal::api::enums::v1::ScheduleOverlapPolicy as Policy;
+use proto::temporal::api::enums::v1::{EventType, ScheduleOverlapPolicy as Policy};
 use proto::temporal::api::history::v1::history_event::Attributes;
-use proto::temporal::api::schedule::v1::{ScheduleInfo, SchedulePatch};
+use proto::temporal::api::history::v1::{HistoryEvent, WorkflowExecutionSignaledEventAttributes as Signaled};
+use proto::temporal::api::schedule::v1::{BackfillRequest, ScheduleInfo, SchedulePatch};
 use proto::temporal::server::api::adminservice::v1::{StartScheduleArgs, WatchWorkflowResponse};
 use proto::Message;
 use statemachine::time::SECOND;
@@ -24,41 +25,83 @@ pub fn lets_wait(policy: Policy) -> bool {
     !matches!(policy, Policy::Unspecified | Policy::Skip | Policy::AllowAll)
 }
 
-/// Returns whether actions other than the schedule's own times may be waiting. Actions start in order, so that takes a
-/// request that is later than the time of the last started one.
+/// Returns whether the waiting actions may be others than the schedule's times since its last action. Actions start in
+/// order, so that takes a request that is later than the time of the running one.
 pub async fn may_have_other_actions(
     source: &Server,
     id: &str,
     info: &ScheduleInfo,
     policy: Policy,
 ) -> Result<bool, Failed> {
-    let since = info.recent_actions.last().map_or(0, |action| time_of(action.schedule_time));
+    let is_running =
+        |run: &WorkflowExecution| info.running_workflows.iter().any(|it| it.workflow_id == run.workflow_id);
+    let mut actions = info.recent_actions.iter();
+    let running = match lets_wait(policy) {
+        true => actions.find(|action| action.start_workflow_result.as_ref().is_some_and(is_running)),
+        false => actions.next_back(),
+    };
+    let since = running.map_or(0, |action| time_of(action.schedule_time));
     let waits = |own: Policy| lets_wait(if own == Policy::Unspecified { policy } else { own });
-    let mut run_id = String::new();
-    for _ in 0..RUNS_MAX {
-        let history =
-            runs::history(source, &run_of(id, std::mem::take(&mut run_id)), i64::MAX).await?.unwrap_or_default();
-        for event in history.into_iter().filter(|event| time_of(event.event_time) > since) {
-            match event.attributes {
-                Some(Attributes::WorkflowExecutionStartedEventAttributes(a)) => run_id = a.continued_execution_run_id,
-                Some(Attributes::WorkflowExecutionSignaledEventAttributes(a)) if a.identity != MIGRATION_CLIENT => {
-                    let patch: SchedulePatch = decode(a.input.as_ref()).unwrap_or_default();
-                    if (a.signal_name == "update" && lets_wait(policy))
-                        || patch.trigger_immediately.is_some_and(|it| waits(it.overlap_policy()))
-                        || patch.backfill_request.iter().any(|it| waits(it.overlap_policy()))
-                    {
-                        return Ok(true);
-                    }
-                }
-                _ => {}
-            }
+    let Some(events) = events_since(source, id, since).await? else { return Ok(true) };
+    let mut changed = since;
+    for (time, signal, patch) in events.iter().filter_map(request) {
+        let is_own = signal.identity == MIGRATION_CLIENT;
+        let backfills = patch.backfill_request.iter().map(BackfillRequest::overlap_policy);
+        let added = Vec::from_iter(backfills.chain(patch.trigger_immediately.map(|it| it.overlap_policy())));
+        if !is_own && added.iter().copied().any(waits) {
+            return Ok(true);
         }
-        if run_id.is_empty() {
-            // A schedule can be created with a backfill.
-            return Ok(time_of(info.create_time) > since + SECOND);
+        if lets_wait(policy)
+            && (signal.signal_name == "update" || !is_own && (!added.is_empty() || !patch.unpause.is_empty()))
+        {
+            changed = changed.max(time);
         }
     }
-    Ok(true)
+    // Timers show the times of an earlier spec. The first one is that of the running action.
+    let timers =
+        events.iter().filter(|it| it.event_type() == EventType::TimerFired && time_of(it.event_time) < changed);
+    let is_initial_backfill = time_of(info.create_time) > since + SECOND;
+    Ok(is_initial_backfill || timers.count() > 1 || !super::times(source, id, since, changed).await?.is_empty())
+}
+
+/// Returns when the schedule has handled the migration's latest pause or unpause, which was sent after `since`.
+pub async fn handled(server: &Server, id: &str, since: i64, is_pause: bool) -> Result<Option<i64>, Failed> {
+    if server.is_everstep() {
+        return Ok(None);
+    }
+    let events = match events_since(server, id, since).await {
+        Err(failed) if failed.is_about_item() || failed.is_not_offered() => return Ok(None),
+        read => read?.unwrap_or_default(),
+    };
+    let is_it = |patch: &SchedulePatch| !if is_pause { &patch.pause } else { &patch.unpause }.is_empty();
+    let sent = events.iter().rposition(|event| {
+        request(event).is_some_and(|(_, signal, patch)| signal.identity == MIGRATION_CLIENT && is_it(&patch))
+    });
+    let task = sent.and_then(|at| events[at..].iter().find(|it| it.event_type() == EventType::WorkflowTaskStarted));
+    Ok(task.map(|event| time_of(event.event_time)))
+}
+
+/// Returns the workflow's events after a time, or `None` if they span too many runs.
+async fn events_since(server: &Server, id: &str, since: i64) -> Result<Option<Vec<HistoryEvent>>, Failed> {
+    let (mut events, mut run_id) = (Vec::new(), String::new());
+    for _ in 0..RUNS_MAX {
+        let mut history = runs::history(server, &run_of(id, run_id), i64::MAX).await?.unwrap_or_default();
+        history.retain(|event| time_of(event.event_time) > since);
+        run_id = match history.first().and_then(|event| event.attributes.as_ref()) {
+            Some(Attributes::WorkflowExecutionStartedEventAttributes(a)) => a.continued_execution_run_id.clone(),
+            _ => String::new(),
+        };
+        events.splice(..0, history);
+        if run_id.is_empty() {
+            return Ok(Some(events));
+        }
+    }
+    Ok(None)
+}
+
+fn request(event: &HistoryEvent) -> Option<(i64, &Signaled, SchedulePatch)> {
+    let Some(Attributes::WorkflowExecutionSignaledEventAttributes(signal)) = &event.attributes else { return None };
+    Some((time_of(event.event_time), signal, decode(signal.input.as_ref()).unwrap_or_default()))
 }
 
 /// Returns the last result and failure. The workflow's input has those of its previous run, and the results of its activities

@@ -3,7 +3,8 @@
 use proto::Message;
 use statemachine::budget::Cost;
 use statemachine::limits::Limits;
-use statemachine::op::{op::Kind, Proposal};
+use statemachine::op::op::Kind;
+use statemachine::op::Proposal;
 use statemachine::quarantine::{Quarantine, Subject};
 use statemachine::{tables, MemoryKv, Outcome};
 
