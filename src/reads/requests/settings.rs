@@ -48,6 +48,8 @@ fn needed(run: &state::Run, limit: &str) -> i64 {
     let values = attributes.into_iter().flat_map(|all| all.indexed_fields.values());
     match limit {
         "history_events" => run.next_event_id + i64::from(run.buffered_events),
+        // Heartbeat details are not in the history.
+        "blob_bytes" if run.pending_activities > 0 => i64::MAX,
         "history_bytes" | "blob_bytes" => run.history_size + run.buffered_bytes + 1,
         "search_attributes" => values.count() as i64,
         "memo_bytes" => run.memo.as_ref().map_or(0, Message::encoded_len) as i64,

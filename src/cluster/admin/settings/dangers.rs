@@ -20,7 +20,7 @@ const COUNT_TIMEOUT: Duration = Duration::from_secs(8);
 const DANGERS: [(Key, &str); 7] = [
     (Key::HistoryEvents, ENDED),
     (Key::HistoryBytes, ENDED),
-    (Key::BlobBytes, "have a history that can hold a larger payload; any workflow that sends one is terminated"),
+    (Key::BlobBytes, PAYLOADS),
     (Key::MemoBytes, "exceed it; any workflow that writes a larger memo is terminated"),
     (Key::SearchAttributeValueBytes, ATTRIBUTES),
     (Key::SearchAttributesTotalBytes, ATTRIBUTES),
@@ -39,6 +39,7 @@ const OBSTACLES: [(Key, &str); 9] = [
     (Key::UpdatesTotal, "have reached it, and refuse further updates"),
 ];
 const STUCK: &str = "exceed it; their tasks can fail, or be quarantined for exceeding a log entry's budget";
+const PAYLOADS: &str = "may hold a larger payload; any workflow that sends one is terminated, and any activity fails";
 const ENDED: &str = "have reached it, and are terminated at their next step; so are others when they reach it";
 const ATTRIBUTES: &str = "exceed it; any workflow that does is terminated when it changes its search attributes";
 
