@@ -393,6 +393,10 @@ async fn compare_the_rest(migration: &Migration, phase: Phase, report: &mut Repo
             {
                 report.problem(Problem::new("schedule", &id, "it was updated at the source after the hand-over"));
             }
+            Some(_) if matches!(phase, Phase::Finished(cut) if schedules::has_late_actions(source, &id, &original, cut).await?) =>
+            {
+                report.problem(Problem::new("schedule", &id, "the target lacks a trigger or a backfill"));
+            }
             Some(_) => report.count("schedules", 1),
         }
     }

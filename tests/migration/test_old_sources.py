@@ -83,6 +83,9 @@ def test_the_waiting_times_of_an_old_source_start_at_the_target(tmp_path):
             await run_task(target, "busy", COMPLETE)
         first, _, third, *_ = (await target.get_schedule_handle("busy").describe()).info.recent_actions
         assert third.scheduled_at - first.scheduled_at == timedelta(seconds=2)
+        await commands.run("import verify")
+        await source.get_schedule_handle("busy").trigger()
+        assert "lacks a trigger" in reasons(await commands.run("import verify", code=1))["busy"]
 
     with (
         Temporal(tmp_path / "t", "--namespace", "shop") as temporal,

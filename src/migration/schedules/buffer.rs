@@ -56,7 +56,10 @@ async fn difference(server: &Server, id: &str, schedule: &Schedule) -> Result<Op
             return Ok(Some("an action has overtaken times of an interrupted `finish`".into()));
         }
     }
-    if info.buffer_size == 0 {
+    // Behind a running workflow, a time can begin to wait before the cut.
+    let is_about_to_wait =
+        schedule.pause.is_none() && policy == Policy::BufferAll && !info.running_workflows.is_empty();
+    if info.buffer_size == 0 && !is_about_to_wait {
         return Ok(None);
     }
     let until = schedule.pause.map_or(schedule.read_at, |pause| pause.time);
@@ -65,17 +68,19 @@ async fn difference(server: &Server, id: &str, schedule: &Schedule) -> Result<Op
     } else {
         Some(now())
     };
-    let found =
-        times(server, id, continues_after(&info, schedule.taken_until()), handled.unwrap_or(until + LAG_MAX)).await?;
+    let after = continues_after(&ScheduleInfo { buffer_size: 1, ..info.clone() }, schedule.taken_until());
+    let found = times(server, id, after, handled.unwrap_or(until + LAG_MAX)).await?;
     // Of the times that wait for a workflow to be stopped, only the last one starts.
     let stops = matches!(policy, Policy::CancelOther | Policy::TerminateOther);
     let lost = if stops { 1 } else { info.buffer_size } - found.len().min(schedule.waiting_times_max()) as i64;
     let skipped = found.iter().filter(|time| **time < until - LAG_MAX).count() as i64 - info.buffer_size;
+    let state = schedule.state();
+    let takes_times = !state.paused && (!state.limited_actions || state.remaining_actions > info.buffer_size);
     Ok(if lost > 0 {
         Some(format!("{lost} of its waiting actions were triggered, backfilled or due before its last update"))
     } else {
-        (skipped > 0 && policy == Policy::BufferAll && !schedule.state().paused)
-            .then(|| format!("it has skipped {skipped} times among those that wait"))
+        (skipped > 0 && policy == Policy::BufferAll && takes_times)
+            .then(|| format!("it has skipped {skipped} times since its last action"))
     })
 }
 
@@ -110,4 +115,17 @@ pub async fn report_catchup(server: &Server, id: &str, schedule: &Schedule, repo
         ));
     }
     Ok(())
+}
+
+/// Returns whether the source has taken actions after the hand-over, which may wait there without a workflow.
+pub async fn has_late_actions(server: &Server, id: &str, schedule: &Schedule, cut: i64) -> Result<bool, Failed> {
+    let (info, paused) = (schedule.info(), schedule.pause.map_or(cut, |pause| pause.time));
+    if scheduler::was_given_actions(server, id, paused).await? {
+        return Ok(true);
+    }
+    if info.buffer_size == 0 {
+        return Ok(false);
+    }
+    let until = scheduler::handled(server, id, paused - LAG_MAX, true).await?.unwrap_or(paused + LAG_MAX);
+    Ok(info.buffer_size > times(server, id, continues_after(&info, paused), until).await?.len() as i64)
 }

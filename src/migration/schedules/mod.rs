@@ -24,7 +24,7 @@ use statemachine::schedule::import::continues_after;
 use statemachine::time::{nanos_of_timestamp, nanos_or_zero, timestamp, MILLISECOND, SECOND};
 use tokio::time::Instant;
 
-pub use self::buffer::{report_buffer, report_catchup};
+pub use self::buffer::{has_late_actions, report_buffer, report_catchup};
 pub use self::resume::resume_all;
 pub use self::scheduler::last_outcome;
 use super::report::{Problem, Report};
@@ -132,6 +132,26 @@ impl Schedule {
     /// Returns whether actions can be waiting that the server does not count.
     fn hides_buffer(&self, server: &Server) -> bool {
         server.version.is_before(Version::BUFFER_SIZE) && !self.info().running_workflows.is_empty()
+    }
+
+    fn buffers_one(&self) -> bool {
+        self.policies().overlap_policy() == Policy::BufferOne
+    }
+
+    /// Returns whether a workflow runs beside which the overlap policy allows no other.
+    pub fn runs_exclusively(&self) -> bool {
+        self.policies().overlap_policy() != Policy::AllowAll
+            && !self.state().paused
+            && !self.info().running_workflows.is_empty()
+    }
+
+    /// Returns the description for an import. A target that sees a buffer goes on after the last action, not after `taken_until`.
+    pub fn for_import(&self) -> DescribeScheduleResponse {
+        let mut described = self.described.clone();
+        if self.pause.is_some() && self.buffers_one() {
+            described.info.get_or_insert_default().buffer_size = 0;
+        }
+        described
     }
 
     /// Returns how many times the overlap policy lets wait.
@@ -266,13 +286,41 @@ pub async fn pause(server: &Server, id: &str) -> Result<Option<Schedule>, Failed
                 let earliest = before.saturating_sub(schedule.jitter()).max(0);
                 before = times(server, id, earliest, before).await?.pop().unwrap_or(earliest);
             }
-            let pause = Pause { taken_until: continues_after(&schedule.info(), before), time: now() };
+            let pause = Pause {
+                taken_until: remains_after(server, id, &schedule, schedule.info(), before).await?,
+                time: now(),
+            };
             patch(server, id, SchedulePatch { pause: pause.note(&schedule.state().notes), ..Default::default() })
                 .await?;
             describe(server, id).await
         }
         other => Ok(other),
     }
+}
+
+/// Like [`continues_after`], but asks the server which actions were the schedule's own times, and which time waits.
+pub async fn remains_after(
+    server: &Server,
+    id: &str,
+    schedule: &Schedule,
+    mut info: ScheduleInfo,
+    taken_until: i64,
+) -> Result<i64, Failed> {
+    if schedule.jitter() > 0 {
+        // A trigger can overtake a time that jitter delays.
+        let own = times(server, id, taken_until.saturating_sub(schedule.jitter()).max(0), now() + LAG_MAX).await?;
+        info.recent_actions
+            .retain(|it| time_of(it.schedule_time) <= taken_until || own.contains(&time_of(it.schedule_time)));
+    }
+    let (after, began) =
+        (continues_after(&info, taken_until), info.recent_actions.last().map_or(0, |it| time_of(it.actual_time)));
+    let has_skipped = schedule.buffers_one() && info.buffer_size > 0 && began > after;
+    // The times during which the last action itself waited were skipped.
+    Ok(if has_skipped && !times(server, id, began, schedule.pause.map_or_else(now, |it| it.time)).await?.is_empty() {
+        began
+    } else {
+        after
+    })
 }
 
 /// Returns a schedule's times after `after`, until `until`.

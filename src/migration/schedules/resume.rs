@@ -9,7 +9,6 @@ use proto::temporal::api::schedule::v1::{
     BackfillRequest, Schedule as Definition, ScheduleInfo, SchedulePatch, ScheduleState,
 };
 use proto::temporal::api::workflowservice::v1::UpdateScheduleRequest;
-use statemachine::schedule::import::continues_after;
 use statemachine::time::{timestamp, MILLISECOND, SECOND};
 
 use super::{buffer, describe, patch, scheduler, times, Pause, Schedule, LAG_MAX};
@@ -39,7 +38,8 @@ async fn resume(server: &Server, id: &str) -> Result<(), Failed> {
         false => pause.taken_until,
     };
     // The pause may be older than a schedule that an export has created.
-    let after = continues_after(&ScheduleInfo { buffer_size: 0, create_time: None, ..schedule.info() }, taken_until);
+    let info = ScheduleInfo { buffer_size: 0, create_time: None, ..schedule.info() };
+    let after = super::remains_after(server, id, &schedule, info, taken_until).await?;
     let (state, mut until) = (schedule.state(), now());
     if schedule.jitter() > 0 && time_of(schedule.info().create_time) > pause.time {
         // A new schedule does not take a nominal time from before its creation, even if jitter delays it until later.

@@ -64,21 +64,34 @@ pub async fn may_have_other_actions(
     Ok(is_initial_backfill || timers.count() > 1 || !super::times(source, id, since, changed).await?.is_empty())
 }
 
+/// Returns whether a client has triggered or backfilled the schedule after a time.
+pub async fn was_given_actions(server: &Server, id: &str, since: i64) -> Result<bool, Failed> {
+    Ok(readable_since(server, id, since).await?.iter().filter_map(request).any(|(_, signal, patch)| {
+        signal.identity != MIGRATION_CLIENT
+            && (patch.trigger_immediately.is_some() || !patch.backfill_request.is_empty())
+    }))
+}
+
 /// Returns when the schedule has handled the migration's latest pause or unpause, which was sent after `since`.
 pub async fn handled(server: &Server, id: &str, since: i64, is_pause: bool) -> Result<Option<i64>, Failed> {
-    if server.is_everstep() {
-        return Ok(None);
-    }
-    let events = match events_since(server, id, since).await {
-        Err(failed) if failed.is_about_item() || failed.is_not_offered() => return Ok(None),
-        read => read?.unwrap_or_default(),
-    };
+    let events = readable_since(server, id, since).await?;
     let is_it = |patch: &SchedulePatch| !if is_pause { &patch.pause } else { &patch.unpause }.is_empty();
     let sent = events.iter().rposition(|event| {
         request(event).is_some_and(|(_, signal, patch)| signal.identity == MIGRATION_CLIENT && is_it(&patch))
     });
     let task = sent.and_then(|at| events[at..].iter().find(|it| it.event_type() == EventType::WorkflowTaskStarted));
     Ok(task.map(|event| time_of(event.event_time)))
+}
+
+/// Like [`events_since`], but returns no events where the workflow cannot be read.
+async fn readable_since(server: &Server, id: &str, since: i64) -> Result<Vec<HistoryEvent>, Failed> {
+    if server.is_everstep() {
+        return Ok(Vec::new());
+    }
+    match events_since(server, id, since).await {
+        Err(failed) if failed.is_about_item() => Ok(Vec::new()),
+        read => Ok(read?.unwrap_or_default()),
+    }
 }
 
 /// Returns the workflow's events after a time, or `None` if they span too many runs.

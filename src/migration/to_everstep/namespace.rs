@@ -80,7 +80,7 @@ async fn copy_schedule(
         let is_needed = is_cut || copier.epoch.is_none();
         let outcome = if is_needed { super::last_outcome::of(source, id, &schedule).await? } else { None };
         let (lacks_outcome, last) = (is_needed && outcome.is_none(), outcome.unwrap_or_default());
-        let (described, taken_until) = (Some(Box::new(schedule.described.clone())), schedule.taken_until());
+        let (described, taken_until) = (Some(Box::new(schedule.for_import())), schedule.taken_until());
         let put = PutSchedule {
             schedule_id: id.into(),
             described,

@@ -23,7 +23,6 @@ use proto::temporal::api::enums::v1::TaskQueueType;
 use proto::temporal::api::operatorservice::v1::DeleteNamespaceRequest;
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use proto::temporal::api::workflowservice::v1 as api;
-use statemachine::schedule::import::continues_after;
 use statemachine::time::SECOND;
 use tokio::time::{sleep, Instant};
 use tonic::Code;
@@ -345,7 +344,8 @@ async fn export_schedules(migration: &Migration, report: &mut Report) -> anyhow:
         let Some(schedule) = schedules::describe(&migration.source, &id).await? else { continue };
         let mut definition = schedule.described.schedule.clone().unwrap_or_default();
         if let Some((pause, state)) = schedule.pause.zip(definition.state.as_mut().filter(|state| !state.paused)) {
-            let pause = Pause { taken_until: continues_after(&schedule.info(), pause.taken_until), ..pause };
+            let after = schedules::remains_after(&migration.source, &id, &schedule, schedule.info(), pause.taken_until);
+            let pause = Pause { taken_until: after.await?, ..pause };
             (state.paused, state.notes) = (true, pause.note(&state.notes));
         }
         let request = api::CreateScheduleRequest {

@@ -82,7 +82,12 @@ pub async fn all(
         }
     }
     for id in schedules::ids(source).await? {
-        let Some(schedule) = schedules::describe(source, &id).await?.map(|it| it.described) else { continue };
+        let Some(schedule) = schedules::describe(source, &id).await? else { continue };
+        if schedule.runs_exclusively() {
+            let risk = "Temporal starts the next one beside it, whatever the overlap policy";
+            report.note(format!("the schedule {id:?} has a running workflow, and {risk}; pause it to prevent that"));
+        }
+        let schedule = schedule.described;
         let is_large =
             schedule.schedule.as_ref().map_or(0, Message::encoded_len) > blob_bytes.unwrap_or(MESSAGE_BYTES_MAX);
         let of_workflow = schedule
