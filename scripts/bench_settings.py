@@ -1,11 +1,12 @@
 """Measures live settings and sorted lists.
 
-`live` times `config set` on three nodes, and compares the CPU of `hello` with and without stored settings, in turn.
+`live` times `config set` on three nodes, and compares the CPU of `hello` with and without stored settings.
 `sorted` compares a page with an ORDER BY to a count that reads the same records, on one node.
 """
 
 import argparse
 import asyncio
+import concurrent.futures
 import json
 import os
 import pathlib
@@ -34,9 +35,10 @@ def live(rounds: int) -> None:
         seconds = [config(changed, "set", "limits.signals", str(20_000 + number)) for number in range(20)]
         print(f"a change reaches all nodes: median {statistics.median(seconds):.3f} s, at most {max(seconds):.3f} s")
         config(changed, "set", "limits.history_events", "100000", "--namespace", "default")
-        reports = [
-            [measure(server, "hello:64", 3, ["-duration", "5s"]) for server in (changed, plain)] for _ in range(rounds)
-        ]
+        # At the same time, so that the machine's changing speed affects both alike.
+        load = ("hello:40/s", 3, ["-duration", "10s"])
+        with concurrent.futures.ThreadPoolExecutor() as threads:
+            reports = [list(threads.map(lambda it: measure(it, *load), (changed, plain))) for _ in range(rounds)]
         print(
             "CPU with settings against without:",
             ratio([it[0] for it in reports], [it[1] for it in reports], "server_cpu_ms"),

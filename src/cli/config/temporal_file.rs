@@ -24,11 +24,16 @@ struct Written {
 
 pub(super) fn entries(text: &str) -> anyhow::Result<Vec<Entry>> {
     let mut file = yaml(text)?;
-    if let Some(inner) = file.pointer("/server/dynamicConfig") {
+    if let Some([only]) = file["items"].as_array().map(Vec::as_slice) {
+        file = only.clone();
+    }
+    if let Some(inner) = file.get("temporal").unwrap_or(&file).pointer("/server/dynamicConfig") {
         file = inner.clone();
     } else if file["kind"] == "ConfigMap" {
         let files = Vec::from_iter(file["data"].as_object().into_iter().flatten());
-        let [(_, Value::String(inner))] = files[..] else { bail!("the ConfigMap must hold exactly one file") };
+        let [(_, Value::String(inner))] = files[..] else {
+            bail!("the ConfigMap must hold exactly one file: save the dynamic configuration by itself")
+        };
         file = yaml(inner)?;
     }
     let keys = Option::<BTreeMap<String, Value>>::deserialize(file).context("it is no map of keys")?;
@@ -57,7 +62,10 @@ fn yaml(text: &str) -> anyhow::Result<Value> {
     for document in yaml_serde::Deserializer::from_str(text.trim_start_matches('\u{feff}')) {
         let mut document = yaml_serde::Value::deserialize(document)?;
         if !document.is_null() {
-            ensure!(found.is_null(), "it has several YAML documents, and Temporal reads only the first");
+            ensure!(
+                found.is_null(),
+                "it has several YAML documents: save the one with the dynamic configuration by itself"
+            );
             document.apply_merge()?;
             found = serde_json::to_value(document)?;
         }
@@ -92,6 +100,7 @@ mod tests {
             "\u{feff}---\r\n# up\r\na.b:\r\n- value: 10_000\r\n  constraints: {Namespace: 'shop'}\r\nc.d:\r\n---\r\n",
             "a.b: [{<<: &shared {constraints: {namespace: shop}}, value: 10000}]",
             "server: {dynamicConfig: {a.b: [{value: 10000, constraints: {namespace: shop}}]}}",
+            "temporal: {server: {dynamicConfig: {a.b: [{value: 10000, constraints: {namespace: shop}}]}}}",
             "kind: ConfigMap\ndata:\n  file.yaml: |\n    a.b: [{value: 10000, constraints: {namespace: shop}}]\n",
         ] {
             assert_eq!(entries(text).expect(text), expected);

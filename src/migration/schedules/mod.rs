@@ -138,6 +138,11 @@ impl Schedule {
         self.policies().overlap_policy() == Policy::BufferOne
     }
 
+    /// Returns whether the schedule passes results between workflows that may overlap, as only old versions do.
+    pub fn follows_overlapping(&self, server: &Server) -> bool {
+        server.version.is_before(Version::UNFOLLOWED_OVERLAPS) && self.policies().overlap_policy() == Policy::AllowAll
+    }
+
     /// Returns whether a workflow runs beside which the overlap policy allows no other.
     pub fn runs_exclusively(&self) -> bool {
         self.policies().overlap_policy() != Policy::AllowAll

@@ -39,6 +39,10 @@ pub async fn copy_schedules(
                 if lacks_outcome {
                     report.problem(Problem::new("schedule", id, "its latest workflow is gone, so its last result cannot be read, and the next workflow would get none"));
                 }
+                if schedule.follows_overlapping(&copier.migration.source) {
+                    let change = "its workflows get no last result any more, and their failures do not pause it";
+                    report.dropped(format!("the schedule {id:?} allows overlaps, so as on newer Temporal, {change}"));
+                }
                 report.count("schedules", 1);
                 names.add_queue(schedule.task_queue());
                 if schedule.pause.is_some() && copier.quiet_since.is_none() {
