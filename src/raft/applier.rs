@@ -177,7 +177,7 @@ impl Context {
     ) -> io::Result<Rest> {
         let started = Instant::now();
         let stored = self.store.read_view();
-        let rows = CurrentRows { recent, stored: &stored };
+        let rows = CurrentRows { recent, stored: &stored, missed: Default::default() };
         let (mut entries, mut failure) = (batch.entries.as_slice(), None);
         let (txn, results) = loop {
             let (mut txn, mut results) = (Txn::new(&rows), Results::default());
@@ -214,7 +214,8 @@ impl Context {
         if let Err(error) = self.store.write(written, last, meta, log_bytes) {
             fatal::stop("writing a state store", error);
         }
-        recent.keep(writes);
+        let missed = rows.missed.take();
+        recent.keep(missed.into_iter().chain(writes));
         self.time.applied(time);
         // Publish effects first, so that a caller that waits for an entry finds caches and watchers up to date.
         if !results.effects.is_empty() {

@@ -1,6 +1,7 @@
 //! A cache of the rows that the apply thread wrote recently. The thread soon reads most of them again, and the cache is
 //! faster than RocksDB. Only point lookups use the cache; scans go to the store.
 
+use std::cell::RefCell;
 use std::collections::HashMap;
 
 use statemachine::kv::Visit;
@@ -11,9 +12,17 @@ use crate::storage::ReadView;
 
 /// Maximum size of each of the cache's two generations.
 const BYTES_MAX: usize = 2 << 20;
-/// The cached tables: those whose rows are usually read again soon after a write.
-const TABLES: [Table; 6] =
-    [Table::Current, Table::Run, Table::Activity, Table::ActivityId, Table::Visible, Table::ShardTime];
+/// The cached tables: those whose rows are usually read again soon after a write. Every entry reads `Overrides`, so
+/// those rows are cached after a read too.
+const TABLES: [Table; 7] = [
+    Table::Current,
+    Table::Run,
+    Table::Activity,
+    Table::ActivityId,
+    Table::Visible,
+    Table::ShardTime,
+    Table::Overrides,
+];
 
 /// Values by key; `None` for a deleted row.
 type Rows = HashMap<Vec<u8>, Option<Vec<u8>>>;
@@ -28,7 +37,7 @@ pub(super) struct RecentRows {
 }
 
 impl RecentRows {
-    /// Caches rows that have just been written to the store.
+    /// Caches rows as the store has them now. Of two with one key, the later counts.
     pub(super) fn keep(&mut self, rows: impl IntoIterator<Item = (Vec<u8>, Option<Vec<u8>>)>) {
         for (key, value) in rows {
             if !key.get(2).is_some_and(|table| TABLES.iter().any(|known| *known as u8 == *table)) {
@@ -58,12 +67,19 @@ impl RecentRows {
 pub(super) struct CurrentRows<'r> {
     pub(super) recent: &'r RecentRows,
     pub(super) stored: &'r ReadView,
+    /// The rows that were read from the store and should be cached.
+    pub(super) missed: RefCell<Rows>,
 }
 
 impl Kv for CurrentRows<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Fault> {
         match self.recent.get(key) {
             Some(value) => Ok(value.clone()),
+            None if key.get(2) == Some(&(Table::Overrides as u8)) => {
+                let value = self.stored.get(key)?;
+                self.missed.borrow_mut().insert(key.into(), value.clone());
+                Ok(value)
+            }
             None => self.stored.get(key),
         }
     }
