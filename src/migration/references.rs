@@ -13,6 +13,18 @@ use crate::runs::{self, Described};
 use crate::server::Failed;
 use crate::{events, time_of, Report, Server};
 
+/// Returns the words that limit a step's result to what it can have seen of the source, and notes what it cannot.
+pub fn covered(source: &Server, report: &mut Report) -> &'static str {
+    if source.is_everstep() {
+        return "of the source";
+    }
+    report.note(
+"not checked: Temporal's API cannot show a workflow that its visibility store has lost and that nothing refers to. \
+         Such a workflow stays behind; after a loss in that store, rebuild it before `finish`",
+);
+    "that Temporal lists or refers to"
+}
+
 /// The runs that others name and that nobody has read. An empty run id stands for the latest run of a workflow id.
 #[derive(Default)]
 pub struct References {

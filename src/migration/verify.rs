@@ -77,7 +77,8 @@ pub async fn all(migration: &Arc<Migration>) -> anyhow::Result<Report> {
         standalone::report_unmoved(source, &mut report).await?;
     }
     settings::report_denied(source, &mut report);
-    Ok(report.conclude("The target has what the source has.", "The two sides differ in what is named above."))
+    let covered = crate::references::covered(source, &mut report);
+    Ok(report.conclude(format!("The target has everything {covered}."), "The two sides differ in what is named above."))
 }
 
 /// What the compared runs refer to.

@@ -25,6 +25,15 @@ def reasons(report):
     return {problem["id"]: problem["reason"] for problem in report["problems"]}
 
 
+def from_an_old_source(tmp_path, move):
+    with (
+        Temporal(tmp_path / "t", "--namespace", "shop") as temporal,
+        Everstep(tmp_path / "e") as cluster,
+        Older(temporal) as older,
+    ):
+        asyncio.run(move(temporal, older, cluster))
+
+
 def test_an_old_source_hides_no_worker_and_no_waiting_action(tmp_path):
     async def move(temporal, older, cluster):
         source, commands = await Client.connect(temporal.address, namespace="shop"), Commands(cluster, older, "shop")
@@ -60,12 +69,7 @@ def test_an_old_source_hides_no_worker_and_no_waiting_action(tmp_path):
         older.version = "1.19.1"
         assert "needs Temporal 1.20 or later" in await commands.run("import check", code=1)
 
-    with (
-        Temporal(tmp_path / "t", "--namespace", "shop") as temporal,
-        Everstep(tmp_path / "e") as cluster,
-        Older(temporal) as older,
-    ):
-        asyncio.run(move(temporal, older, cluster))
+    from_an_old_source(tmp_path, move)
 
 
 def test_the_waiting_times_of_an_old_source_start_at_the_target(tmp_path):
@@ -88,12 +92,7 @@ def test_the_waiting_times_of_an_old_source_start_at_the_target(tmp_path):
         await source.get_schedule_handle("busy").trigger()
         assert "lacks a trigger" in reasons(await commands.run("import verify", code=1))["busy"]
 
-    with (
-        Temporal(tmp_path / "t", "--namespace", "shop") as temporal,
-        Everstep(tmp_path / "e") as cluster,
-        Older(temporal) as older,
-    ):
-        asyncio.run(move(temporal, older, cluster))
+    from_an_old_source(tmp_path, move)
 
 
 def sql(temporal, statement, *values):
@@ -121,8 +120,11 @@ def test_what_the_lists_lack_is_found_by_its_references(tmp_path):
         await listed(source, 6)
         sql(temporal, "DELETE FROM executions_visibility WHERE workflow_id IN ('child', 'loop') AND close_time IS NULL")
         assert (await commands.run("import copy"))["counts"]["runs_found_by_reference"] == 2
-        await commands.run("import finish")
-        assert (await commands.run("import verify"))["counts"]["equal_runs"] == 6
+        for step in ("check", "finish", "verify"):
+            report = await commands.run(f"import {step}")
+            assert "that Temporal lists or refers to" in report["result"]
+            assert any(note.startswith("not checked") for note in report["notes"])
+        assert report["counts"]["equal_runs"] == 6
         target = await Client.connect(cluster.address, namespace="shop")
         await target.get_schedule_handle("bills").trigger()
         started = (await run_task(target, "bills")).history.events[0].workflow_execution_started_event_attributes
@@ -131,12 +133,7 @@ def test_what_the_lists_lack_is_found_by_its_references(tmp_path):
         await source.get_workflow_handle("child").signal("late")
         assert list(reasons(await commands.run("import verify", code=1))) == ["child"]
 
-    with (
-        Temporal(tmp_path / "t", "--namespace", "shop") as temporal,
-        Everstep(tmp_path / "e") as cluster,
-        Older(temporal) as older,
-    ):
-        asyncio.run(move(temporal, older, cluster))
+    from_an_old_source(tmp_path, move)
 
 
 def test_an_unlisted_child_of_an_unlisted_run_is_refused_at_every_step(tmp_path):

@@ -68,9 +68,16 @@ pub async fn finish(migration: &Arc<Migration>, concessions: Concessions) -> any
     endpoints::copy(migration, &mut report).await?;
     await_waking(&migration.target).await?;
     report.count("seconds", started.elapsed().as_secs_f64().ceil() as i64);
+    let covered = crate::references::covered(source, &mut report);
     let done = format!("{} serves the namespace {:?} now.", migration.target, migration.target.namespace);
     let is_ok = report.problem_count == 0 || concessions.leave_refused;
-    Ok(Report { ok: is_ok, ..report.conclude(&done, format!("{done} What is named above has stayed behind.")) })
+    Ok(Report {
+        ok: is_ok,
+        ..report.conclude(
+            format!("{done} It has the work {covered}."),
+            format!("{done} What is named above has stayed behind."),
+        )
+    })
 }
 
 /// Makes the last pass and finishes the import. Returns its epoch, or `None` if something is refused.

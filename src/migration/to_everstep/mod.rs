@@ -166,9 +166,10 @@ pub(super) async fn check(migration: &Arc<Migration>) -> anyhow::Result<Report> 
     report.count("search_attributes", attributes.len());
 
     report.counts.remove("changed_runs");
+    let covered = crate::references::covered(&migration.source, &mut report);
     let result = match report.counted("dropped_settings") {
-        0 => "Everything can be moved.",
-        _ => "All work can be moved, but not the settings that the notes name.",
+        0 => format!("Everything {covered} can be moved."),
+        _ => format!("All work {covered} can be moved, but not the settings that the notes name."),
     };
     Ok(report.conclude(result, "What is named above would be refused."))
 }
