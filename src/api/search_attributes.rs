@@ -14,7 +14,12 @@ pub fn prepare(
     namespace: &NamespaceMetadata,
     config: &Config,
 ) -> Result<(), Reject> {
-    let Some(attributes) = sent.as_ref() else { return Ok(()) };
+    let Some(attributes) = sent.as_mut() else { return Ok(()) };
+    // Callers copy the attributes of listed runs, including those that the server derives.
+    let derived = [attributes::FAIRNESS_KEY, attributes::PRIORITY_KEY, attributes::WAITS_FOR];
+    attributes
+        .indexed_fields
+        .retain(|name, _| !derived.contains(&name.as_str()) || namespace.search_attributes.contains_key(name));
     let limits = config.core_limits();
     let mut checked =
         attributes::check(namespace, attributes, Format::NEWEST, &limits).map_err(Reject::invalid_argument)?;
@@ -54,6 +59,7 @@ mod tests {
         let kept = prepared("Number", "json/plain", "7").expect("valid").expect("kept");
         assert_eq!(kept.indexed_fields["Number"].metadata["type"], "Int");
         assert_eq!(prepared("Number", "binary/null", ""), Ok(None));
+        assert_eq!(prepared(attributes::PRIORITY_KEY, "json/plain", "1"), Ok(None));
     }
 
     #[test]

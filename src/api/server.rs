@@ -8,6 +8,7 @@ use everstep_base::boxed;
 use everstep_base::listener::Listener;
 use everstep_base::telemetry::requests::MetricsLayer;
 use futures::future::{join, OptionFuture};
+use proto::everstep::concurrency::v1::concurrency_service_server::ConcurrencyServiceServer;
 use proto::everstep::migration_service::v1::migration_service_server::MigrationServiceServer;
 use proto::grpc::health::v1::health_server::HealthServer;
 use proto::temporal::api::operatorservice::v1::operator_service_server::OperatorServiceServer;
@@ -29,7 +30,7 @@ use super::interceptor::InterceptorLayer;
 use super::migration::MigrationService;
 use super::operator_service::OperatorService;
 use super::workflow_service::WorkflowService;
-use super::{connections, memory};
+use super::{connections, memory, ConcurrencyService};
 
 /// Maximum number of concurrent requests on one connection. A worker keeps only a few dozen polls open, but a client
 /// has one open request for each workflow result that it awaits. The long poll quotas bound those requests.
@@ -128,6 +129,8 @@ fn routes(parts: &ApiParts, frontend: Arc<Frontend>, serving: watch::Receiver<bo
     let workflow = workflow_service(frontend.clone(), message_bytes_max);
     let migration = MigrationServiceServer::new(MigrationService(frontend.clone()))
         .max_decoding_message_size(message_bytes_max.saturating_add(MIGRATION_OVERHEAD_BYTES));
+    let concurrency = ConcurrencyServiceServer::new(ConcurrencyService { frontend: frontend.clone() })
+        .max_decoding_message_size(message_bytes_max);
     let operator = OperatorServiceServer::new(OperatorService::new(frontend))
         .accept_compressed(CompressionEncoding::Gzip)
         .max_decoding_message_size(message_bytes_max)
@@ -139,6 +142,7 @@ fn routes(parts: &ApiParts, frontend: Arc<Frontend>, serving: watch::Receiver<bo
         .add_service(workflow)
         .add_service(operator)
         .add_service(migration)
+        .add_service(concurrency)
         .add_service(health)
         .add_service(reflection().build_v1().context("the API's descriptors")?)
         .add_service(reflection().build_v1alpha().context("the API's descriptors")?);

@@ -4,6 +4,7 @@
 use super::permissions::Roles;
 
 const WORKFLOW_SERVICE: &str = "temporal.api.workflowservice.v1.WorkflowService";
+const CONCURRENCY_SERVICE: &str = "everstep.concurrency.v1.ConcurrencyService";
 const OPERATOR_SERVICE: &str = "temporal.api.operatorservice.v1.OperatorService";
 
 /// Where the caller must hold one of an RPC's roles.
@@ -77,7 +78,7 @@ impl Access {
             ("grpc.reflection.v1.ServerReflection" | "grpc.reflection.v1alpha.ServerReflection", _)
             | (WORKFLOW_SERVICE, "ListNamespaces") => (Scope::Anywhere, ANY),
             (WORKFLOW_SERVICE, "GetClusterInfo" | "GetSearchAttributes") => (Scope::Cluster, READ),
-            (WORKFLOW_SERVICE, _) | (OPERATOR_SERVICE, "ListSearchAttributes") => {
+            (WORKFLOW_SERVICE | CONCURRENCY_SERVICE, _) | (OPERATOR_SERVICE, "ListSearchAttributes") => {
                 (Scope::Namespace, in_namespace(method))
             }
             (OPERATOR_SERVICE, _) if MANAGING.contains(&method) => (Scope::Namespace, MANAGE),

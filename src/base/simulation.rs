@@ -54,6 +54,7 @@ pub enum Safeguard {
     RestoreRecord,
     Tombstones,
     SingleFounding,
+    DispatchedPlaces,
 }
 
 pub fn install(simulator: &'static dyn Simulator) {

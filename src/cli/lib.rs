@@ -16,6 +16,7 @@ use serde_json::json;
 mod backup;
 mod bench;
 mod cluster;
+mod concurrency;
 mod config;
 mod confirm;
 pub mod dev;
@@ -107,6 +108,8 @@ enum Command {
     Key(key::Args),
     /// Show and set a namespace's quotas.
     Namespace(namespace::Args),
+    /// Limit how many workflows or activities run at once, in total and for each fairness key.
+    Concurrency(concurrency::Args),
     /// Show and set the namespaces that may call a Nexus endpoint.
     Nexus(nexus::Args),
     /// List and release quarantined workflows, schedules, activities and batch operations.
@@ -176,7 +179,9 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
             Command::Import(args) => return Box::pin(migration::import(*args)).await,
             Command::Export(args) => return Box::pin(migration::export(*args)).await,
             Command::Inspect(args) => inspect::run(&args),
-            Command::Config(args) => return config::run(&args).await, Command::Health(args) => health::run(args).await,
+            Command::Config(args) => return config::run(&args).await,
+            Command::Health(args) => health::run(args).await,
+            Command::Concurrency(args) => concurrency::run(args).await,
             Command::Tls(args) => tls::run(args),
             Command::Key(args) => key::run(args).await,
             Command::Namespace(args) => namespace::run(args).await,

@@ -152,6 +152,9 @@ enum Step<R: Remote> {
         /// Finish an export to Temporal although activities are running. They start again there.
         #[arg(long)]
         restart_activities: bool,
+        /// Finish an export to Temporal although schedules have running workflows. Their next ones may start beside those.
+        #[arg(long)]
+        overlap_schedules: bool,
     },
     /// Compare both sides, run by run.
     Verify(Servers<R>),
@@ -215,11 +218,11 @@ async fn run<R: Remote>(step: Step<R>, direction: Direction) -> anyhow::Result<R
         Step::Check(servers) => servers.migration(direction, COPY_RATE).await?.check().await,
         Step::Copy(servers) => servers.migration(direction, COPY_RATE).await?.copy().await,
         Step::Verify(servers) => servers.migration(direction, COPY_RATE).await?.verify().await,
-        Step::Finish { servers, leave_refused, restart_activities } => {
+        Step::Finish { servers, leave_refused, restart_activities, overlap_schedules } => {
             servers
                 .migration(direction, FINISH_RATE)
                 .await?
-                .finish(Concessions { leave_refused, restart_activities })
+                .finish(Concessions { leave_refused, restart_activities, overlap_schedules })
                 .await
         }
         Step::Undo { servers, force: true, confirm } => {

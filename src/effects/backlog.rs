@@ -8,13 +8,13 @@ use std::time::Duration;
 use everstep_base::telemetry::exporter::replace_queues;
 use everstep_base::telemetry::tasks;
 use everstep_base::{blocking, boxed};
-use everstep_cluster::{now, Router};
+use everstep_cluster::{now, Router, SYSTEM_SHARD};
 use everstep_matching::Matching;
 use futures::StreamExt;
 use statemachine::deployment::version::task_queue_of;
 use statemachine::tables::ReadyKey;
 use statemachine::time::MINUTE;
-use statemachine::{Fault, Kv, QueueKey};
+use statemachine::{concurrency, tables, Fault, Kv, QueueKey};
 use tokio::time::sleep;
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(15);
@@ -54,13 +54,23 @@ pub async fn report_backlogs(router: Arc<Router>, matching: Matching) {
         since = since.max(added.during.end);
         let led_shards = router.directory.data_shards().into_iter().filter(|&shard| router.directory.leads(shard));
         let led_shards: Vec<_> = led_shards.filter_map(|shard| router.directory.local(shard)).collect();
+        let Some(system) = router.directory.local(SYSTEM_SHARD) else { continue };
         let read = blocking::spawn(move || {
-            let mut waiting = BTreeMap::new();
-            led_shards.iter().try_for_each(|rows| add_shard(rows, &mut waiting, &mut added)).map(|()| (waiting, added))
+            let (mut waiting, mut held) = (BTreeMap::new(), BTreeMap::new());
+            for rows in &led_shards {
+                add_shard(rows, &mut waiting, &mut added)?;
+                add_holders(rows, &system, &mut held)?;
+            }
+            Ok::<_, Fault>((waiting, held, added))
         });
         match read.await {
-            Ok(Ok((waiting, added))) => {
-                replace_queues(|| waiting.iter().for_each(|(queue, waiting)| set(queue, *waiting)));
+            Ok(Ok((waiting, held, added))) => {
+                replace_queues(|| {
+                    waiting.iter().for_each(|(queue, waiting)| set(queue, *waiting));
+                    for (queue, places) in &held {
+                        metrics::gauge!("everstep_concurrency_places_held", labels(queue).iter()).set(*places as f64);
+                    }
+                });
                 count_unpolled(&matching, added).await;
             }
             Ok(Err(fault)) => tracing::error!(%fault, "cannot count the ready tasks"),
@@ -110,14 +120,32 @@ fn add_shard(rows: &dyn Kv, waiting: &mut BTreeMap<Queue, Waiting>, added: &mut 
     Ok(())
 }
 
-fn set((namespace, queue, kind): &Queue, waiting: Waiting) {
-    let age = if waiting.oldest > 0 { (now() - waiting.oldest).max(0) } else { 0 };
-    let labels = [
+/// Adds the places that are held in one shard under concurrency limits.
+fn add_holders(rows: &dyn Kv, system: &dyn Kv, held: &mut BTreeMap<Queue, u64>) -> Result<(), Fault> {
+    for fence in tables::fences(rows)?.iter().take(QUEUES_MAX) {
+        let Some(queue) = concurrency::queue_key(fence.queue.as_ref()) else { continue };
+        let Some(namespace) = tables::namespace(system, &queue.namespace_id)?.and_then(|row| row.info) else {
+            continue;
+        };
+        let places = held.entry((namespace.name, queue.name.clone(), tasks::type_name(queue.task_type))).or_default();
+        for workflow_type in &fence.workflow_types {
+            *places += tables::holder_count(rows, &queue, workflow_type, None)?;
+        }
+    }
+    Ok(())
+}
+
+fn labels((namespace, queue, kind): &Queue) -> [metrics::Label; 4] {
+    [
         metrics::Label::new("namespace", namespace.clone()),
         metrics::Label::new("taskqueue", queue.clone()),
         metrics::Label::from_static_parts("task_type", kind),
         metrics::Label::from_static_parts("service_name", "matching"),
-    ];
+    ]
+}
+
+fn set(queue: &Queue, waiting: Waiting) {
+    let (labels, age) = (labels(queue), if waiting.oldest > 0 { (now() - waiting.oldest).max(0) } else { 0 });
     metrics::gauge!("approximate_backlog_count", labels.iter()).set(waiting.tasks as f64);
     metrics::gauge!("approximate_backlog_age_seconds", labels.iter()).set(age as f64 / 1e9);
 }

@@ -9,10 +9,10 @@ use everstep_cluster::{Directory, Progress, SYSTEM_SHARD};
 use everstep_matching::{Matching, Started};
 use everstep_raft::EffectSink;
 use parking_lot::Mutex;
-use proto::temporal::api::taskqueue::v1::TaskQueueConfig;
 use statemachine::op::ReservationAnswer;
 use statemachine::quarantine::{describe, Quarantine, Refusal};
-use statemachine::{state, tables, Effect, QueueKey, TaskType};
+use statemachine::system::queue_config::key_of;
+use statemachine::{tables, Effect, QueueKey};
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
 
@@ -57,7 +57,7 @@ impl EffectDispatcher {
     fn configure(&self, queue: QueueKey) {
         let Some(rows) = self.parts.directory.local(SYSTEM_SHARD) else { return };
         match tables::queue_config(&rows, &queue) {
-            Ok(row) => self.parts.matching.configure(vec![(queue, row.and_then(|row| row.config).unwrap_or_default())]),
+            Ok(row) => self.parts.matching.configure(vec![(queue, row.unwrap_or_default())]),
             Err(fault) => tracing::error!(%fault, "cannot read the configuration of a task queue"),
         }
     }
@@ -68,7 +68,9 @@ impl EffectDispatcher {
         self.parts.directory.update_settings();
         let Some(rows) = self.parts.directory.local(SYSTEM_SHARD) else { return };
         match tables::queue_configs(&rows, None, usize::MAX) {
-            Ok(rows) => self.parts.matching.configure(rows.into_iter().filter_map(queue_and_config).collect()),
+            Ok(rows) => {
+                self.parts.matching.configure(rows.into_iter().filter_map(|row| Some((key_of(&row)?, row))).collect())
+            }
             Err(fault) => tracing::error!(%fault, "cannot read the configuration of task queues"),
         }
     }
@@ -106,7 +108,8 @@ impl EffectDispatcher {
             }
             Effect::QueueConfigChanged { queue } => self.configure(queue),
             Effect::Ended(labels, ending) if leader.is_some() => telemetry::ended(*labels, ending),
-            Effect::Ended(..) | Effect::RoutingChanged => {}
+            Effect::PlaceFreed { queue, lane } if leader.is_some() => self.parts.matching.place_freed(queue, lane),
+            Effect::Ended(..) | Effect::PlaceFreed { .. } | Effect::RoutingChanged => {}
             Effect::SettingsChanged => self.parts.directory.update_settings(),
             Effect::VersionDeleted(queues) => self.parts.matching.retire(&queues),
             Effect::ClusterChanged => {
@@ -140,12 +143,6 @@ fn report_refusal(shard: u32, Refusal { index, op, reason, .. }: Refusal) {
     metrics::counter!("everstep_refused_entries_total").increment(1);
 }
 
-fn queue_and_config(row: state::QueueConfig) -> Option<(QueueKey, TaskQueueConfig)> {
-    let task_type = TaskType::from_number(row.task_type)?;
-    let queue = QueueKey { namespace_id: row.namespace_id, task_type, name: row.name };
-    Some((queue, row.config.unwrap_or_default()))
-}
-
 impl EffectSink for EffectDispatcher {
     fn applied(&self, shard: u32, _is_leader: bool, effects: Vec<Effect>) {
         if effects.contains(&Effect::ClusterChanged) && self.parts.directory.is_retired(shard) {
@@ -158,7 +155,8 @@ impl EffectSink for EffectDispatcher {
             if matches!(effect, Effect::RoutingChanged | Effect::ClusterChanged) {
                 leaders.iter().for_each(|(led, leader)| leader.routing(*led == shard));
             }
-            let may_change_settings = matches!(effect, Effect::SettingsChanged | Effect::ClusterChanged);
+            let may_change_settings =
+                matches!(effect, Effect::SettingsChanged | Effect::ClusterChanged | Effect::QueueConfigChanged { .. });
             self.dispatch(shard, effect, leader);
             if may_change_settings {
                 leaders.values().for_each(ShardLeader::settings);

@@ -25,6 +25,7 @@ pub mod callbacks;
 mod deadlines;
 pub mod deployments;
 mod dispatcher;
+mod fences;
 mod limits;
 pub mod nexus;
 mod outbound;

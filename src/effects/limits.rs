@@ -13,13 +13,16 @@ use tokio::time::Instant;
 use crate::passes::{repeat, Interrupted, CALL_TIMEOUT};
 
 /// Interval between comparisons, in case an Effect was lost.
-const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// A copy has no effect if another leader's has overtaken it, so it is compared once more.
-const RECHECK_DELAY: Duration = Duration::from_millis(200);
+pub(crate) const RECHECK_DELAY: Duration = Duration::from_millis(200);
 
 /// Runs while this node leads the data shard.
 pub(crate) async fn copy_limits(shard: u32, router: Arc<Router>, changed: Arc<Notify>) {
-    repeat(shard, changed, || copy_if_different(shard, &router)).await;
+    let pass = || async {
+        Ok(copy_if_different(shard, &router).await?.min(crate::fences::copy_if_different(shard, &router).await?))
+    };
+    repeat(shard, changed, pass).await;
 }
 
 async fn copy_if_different(shard: u32, router: &Arc<Router>) -> Result<Duration, Interrupted> {

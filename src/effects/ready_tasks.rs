@@ -9,6 +9,7 @@ use std::time::Duration;
 use everstep_base::blocking;
 use everstep_matching::{HomeMoves, Task};
 use proto::temporal::api::common::v1::Priority;
+use statemachine::concurrency::lane;
 use statemachine::op::TaskRef;
 use statemachine::tables::ReadyKey;
 use statemachine::{state, Fault, Kv, QueueKey};
@@ -122,11 +123,9 @@ pub(super) fn task_of_row(key: &ReadyKey, row: &state::ReadyTask) -> Task {
 /// Creates a ready task with the fairness key and weight from `priority`. Fairness does not apply to sticky queues,
 /// whose rows are stored without a fairness key.
 pub(super) fn ready_task(queue: QueueKey, task: TaskRef, sticky: bool, priority: Option<&Priority>) -> Task {
-    let task = Task::ready(queue, task, sticky);
-    match priority.filter(|_| !sticky) {
-        Some(priority) => task.with_fairness(priority.fairness_key.clone(), fairness_weight(priority.fairness_weight)),
-        None => task,
-    }
+    let (key, weight) = priority.filter(|_| !sticky).map_or(("", 0.0), |it| (&it.fairness_key, it.fairness_weight));
+    let lane = if task.awaits_place { lane::name(&task.workflow_type, key) } else { key.into() };
+    Task::ready(queue, task, sticky).with_fairness(lane, fairness_weight(weight))
 }
 
 /// Returns the effective fairness weight: in the API, 0 stands for the default weight of 1.

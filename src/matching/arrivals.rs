@@ -54,6 +54,7 @@ impl Core {
         if !self.queues.contains_key(&key) && (is_found || self.room_for_queue(&key).is_err()) {
             return Offered::Full;
         }
+        let has_place = self.has_place(now, &task, reason, is_found);
         let is_sent_anew = task.is_sent_anew(now + self.skew);
         let (tasks_max, has_room_for_lanes) = (self.tasks_max(), self.has_room_for_lanes());
         let queue = self.queue(now, &key);
@@ -67,7 +68,7 @@ impl Core {
         }
         let lane = task.lane();
         let is_query = lane == LaneKey::QUERIES;
-        let is_known = queue.recent_tasks.contains(now, &id) || queue.backlog.contains(&task);
+        let is_known = has_place || queue.recent_tasks.contains(now, &id) || queue.backlog.contains(&task);
         if !is_known && reason == Reason::Ready && !is_found && !is_sent_anew {
             queue.added.count(now, task.priority);
         }
@@ -96,6 +97,7 @@ impl Core {
     /// rate limit token. Other loaded tasks may be gone too, and each would waste a turn and a log entry, so the
     /// backlog is reloaded from the ready tables.
     pub(super) fn refund(&mut self, now: i64, task: &Task) {
+        self.concurrency.freed(&task.queue, &task.fairness_key);
         let Some(queue) = self.queues.get_mut(&task.queue) else { return };
         queue.rate_limits.count(now, task, -1.0);
         if queue.next_reload <= now {

@@ -13,10 +13,11 @@
 //! lane needs no state, and saves up no turns for later.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, BinaryHeap, HashMap};
+use std::collections::{BTreeMap, BinaryHeap, HashMap};
 use std::hash::BuildHasher;
 
 use super::lane_pages::merge_pages;
+use super::turns::{Turn, Turns};
 use super::types::{LaneKey, Place, Task};
 
 /// Virtual time between two turns of a lane with weight 1. Other lanes divide it by their weight (0.001 to 1000).
@@ -32,11 +33,13 @@ pub struct Page {
 
 /// Given a lane and its weight, returns whether the lane's rate limit allows another task.
 pub(super) type Allows<'a> = &'a mut dyn FnMut(&LaneKey, f32) -> bool;
+/// Returns how many more tasks a lane's concurrency limit allows.
+pub(super) type Room<'a> = &'a dyn Fn(&LaneKey) -> usize;
 
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
     lanes: HashMap<LaneKey, Lane>,
-    turns: BTreeSet<Turn>,
+    turns: Turns,
     /// For each priority, the pass (virtual time) of the latest dispatched task.
     passes: BTreeMap<i32, u128>,
     loaded: usize,
@@ -45,9 +48,6 @@ pub(super) struct Backlog {
     taken_since_pull: usize,
     is_pulling: bool,
 }
-
-/// A lane's sort key in the dispatch order: priority, pass, ready time of its first task, and the lane itself.
-type Turn = (i32, u128, i64, LaneKey);
 
 #[derive(Debug, Default)]
 struct Lane {
@@ -58,6 +58,8 @@ struct Lane {
     pulling: Option<Place>,
     pass: u128,
     weight: f32,
+    /// The lane's key is at its concurrency limit. The lane has neither a turn nor loaded tasks.
+    is_held: bool,
 }
 
 impl Lane {
@@ -73,7 +75,7 @@ impl Lane {
     }
 
     fn turn(&self, key: &LaneKey) -> Option<Turn> {
-        let first = self.tasks.keys().take(1).chain(self.bound()).min()?;
+        let first = self.tasks.keys().take(1).chain(self.bound()).min().filter(|_| !self.is_held)?;
         Some((key.priority, self.pass, first.ready_time, key.clone()))
     }
 
@@ -85,9 +87,28 @@ impl Lane {
         self.unloaded = self.unloaded.take().into_iter().chain([place]).min();
     }
 
+    fn unload(&mut self) {
+        if let Some((first, _)) = std::mem::take(&mut self.tasks).pop_first() {
+            self.leave_from(first);
+        }
+    }
+
+    /// Ends a pull with its tasks, in order. If there are `max` of them, the tables may hold more.
+    fn fill(&mut self, tasks: Vec<Task>, max: usize, mut prepare: impl FnMut(&mut Task) -> bool) {
+        self.pulling = None;
+        if let Some(last) = tasks.get(max - 1) {
+            self.leave_from(last.place().next());
+        }
+        for mut task in tasks.into_iter().take(max) {
+            if prepare(&mut task) {
+                self.load(task.place(), task);
+            }
+        }
+    }
+
     /// Adds a task, unless the lane already has it with the same or a later stamp and attempt.
     fn load(&mut self, place: Place, task: Task) {
-        let version = |task: &Task| (task.task.stamp, task.task.attempt);
+        let version = |task: &Task| (task.task.stamp, task.task.attempt, task.task.enqueues);
         if self.tasks.get(&place).is_none_or(|known| version(known) < version(&task)) {
             self.tasks.insert(place, Box::new(task));
         }
@@ -119,7 +140,7 @@ impl Backlog {
 
     /// Returns the ready time of the next task to be dispatched.
     pub(super) fn next_ready_time(&self) -> Option<i64> {
-        self.turns.first().map(|turn| turn.2)
+        self.turns.all().next().map(|turn| turn.2)
     }
 
     /// Adds a task. If memory is full or older tasks of its lane are not loaded, the task is left in its ready table,
@@ -158,7 +179,7 @@ impl Backlog {
     }
 
     fn allowed<'b: 'a, 'a>(&'b self, allows: Allows<'a>) -> impl Iterator<Item = (&'b Turn, &'b Lane)> + 'a {
-        let lanes = self.turns.iter().map(|turn| (turn, &self.lanes[&turn.3]));
+        let lanes = self.turns.unblocked().map(|turn| (turn, &self.lanes[&turn.3]));
         lanes.filter(move |(turn, lane)| allows(&turn.3, lane.weight))
     }
 
@@ -175,7 +196,7 @@ impl Backlog {
     /// Returns the loaded tasks that are certain to be dispatched next. If several lanes share the most urgent
     /// priority, they take turns, so only one task is returned.
     pub(super) fn upcoming(&self) -> impl Iterator<Item = &Task> {
-        let mut turns = self.turns.iter();
+        let mut turns = self.turns.all();
         let (first, second) = (turns.next(), turns.next());
         let is_shared = first.zip(second).is_some_and(|(first, second)| first.0 == second.0);
         let tasks = first.into_iter().flat_map(|turn| self.lanes[&turn.3].ready());
@@ -223,19 +244,77 @@ impl Backlog {
     pub(super) fn unload(&mut self) {
         let is_loaded = |(key, lane): &(&LaneKey, &Lane)| **key != LaneKey::QUERIES && !lane.tasks.is_empty();
         let keys: Vec<LaneKey> = self.lanes.iter().filter(is_loaded).map(|(key, _)| key.clone()).collect();
-        for key in keys {
-            self.edit(&key, 1.0, |lane| {
-                if let Some((first, _)) = std::mem::take(&mut lane.tasks).pop_first() {
-                    lane.leave_from(first);
-                }
-            });
+        keys.iter().for_each(|key| self.unload_lane(key));
+    }
+
+    pub(super) fn unload_lane(&mut self, key: &LaneKey) {
+        self.edit(key, 1.0, Lane::unload);
+    }
+
+    pub(super) fn is_held(&self, key: &LaneKey) -> bool {
+        self.lanes.get(key).is_some_and(|lane| lane.is_held)
+    }
+
+    pub(super) fn set_held(&mut self, key: &LaneKey, is_held: bool) {
+        self.edit(key, 1.0, |lane| lane.is_held = is_held);
+    }
+
+    /// Passes over this lane and the others of its group, until [`Backlog::unblock`].
+    pub(super) fn block(&mut self, key: &LaneKey) {
+        self.turns.block(key);
+    }
+
+    pub(super) fn unblock(&mut self) {
+        self.turns.unblock();
+    }
+
+    /// Returns the lanes that are neither held nor blocked, in their order.
+    pub(super) fn open_lanes(&self) -> impl Iterator<Item = &LaneKey> {
+        self.turns.unblocked().map(|turn| &turn.3)
+    }
+
+    pub(super) fn current_lane(&self, allows: Allows<'_>) -> Option<LaneKey> {
+        self.allowed(allows).next().map(|(turn, _)| turn.3.clone())
+    }
+
+    /// Returns the first `max` lanes of each blocked group.
+    pub(super) fn blocked_lanes(&self, max: usize, allows: Allows<'_>) -> Vec<LaneKey> {
+        let mut lanes = Vec::new();
+        for turns in self.turns.blocked_groups() {
+            lanes.extend(
+                turns.iter().map(|turn| &turn.3).filter(|key| allows(key, self.lanes[key].weight)).take(max).cloned(),
+            );
         }
+        lanes
+    }
+
+    /// Begins to read a lane from its start. The caller must follow with [`Backlog::end_reread`].
+    pub(super) fn begin_reread(&mut self, key: &LaneKey) {
+        self.edit(key, 1.0, |lane| {
+            lane.unload();
+            (lane.pulling, lane.unloaded) = (lane.bound().cloned(), None);
+        });
+    }
+
+    /// Loads a lane's first tasks, or leaves them to a pull if they could not be read.
+    pub(super) fn end_reread(
+        &mut self,
+        key: &LaneKey,
+        max: usize,
+        tasks: Option<Vec<Task>>,
+        prepare: impl FnMut(&mut Task) -> bool,
+    ) {
+        self.edit(key, 1.0, |lane| match (lane.pulling.take(), tasks) {
+            (Some(_), Some(tasks)) => lane.fill(tasks, max, prepare),
+            (Some(from), None) => lane.leave_from(from),
+            (None, _) => {}
+        });
     }
 
     /// Returns the pages to pull so that the next `turns` dispatches find their tasks in memory. A pull begins when
     /// half that many tasks have been dispatched since the last pull, or when dispatch is stalled. Only one pull runs
     /// at a time, so the caller must follow a non-empty result with [`Backlog::pulled`].
-    pub(super) fn begin_pull(&mut self, turns: usize, allows: Allows<'_>) -> Vec<Page> {
+    pub(super) fn begin_pull(&mut self, turns: usize, allows: Allows<'_>, room: Room<'_>) -> Vec<Page> {
         if self.incomplete == 0 || self.is_pulling {
             return Vec::new();
         }
@@ -246,7 +325,7 @@ impl Backlog {
         if self.loaded > 3 * turns {
             self.unload();
         }
-        let pages = self.missing(turns, allows);
+        let pages = self.missing(turns, allows, room);
         for page in &pages {
             self.edit(&page.lane, 1.0, |lane| lane.pulling = lane.unloaded.take());
         }
@@ -256,7 +335,7 @@ impl Backlog {
 
     /// Simulates the next `turns` dispatches, and returns a page for each lane that would run out of loaded tasks.
     /// Assumes that a lane with unloaded tasks has enough of them.
-    fn missing(&self, turns: usize, allows: Allows<'_>) -> Vec<Page> {
+    fn missing(&self, turns: usize, allows: Allows<'_>, room: Room<'_>) -> Vec<Page> {
         let lanes: Vec<(&Turn, &Lane)> = self.allowed(allows).take(turns).collect();
         let mut needed = vec![0; lanes.len()];
         let mut order: BinaryHeap<_> =
@@ -270,7 +349,7 @@ impl Backlog {
             }
         }
         let page = |((turn, lane), needed): ((&Turn, &Lane), usize)| {
-            let max = needed.checked_sub(lane.ready().count()).filter(|max| *max > 0)?;
+            let max = needed.min(room(&turn.3)).checked_sub(lane.ready().count()).filter(|max| *max > 0)?;
             Some(Page { lane: turn.3.clone(), from: lane.unloaded.clone()?, max })
         };
         lanes.into_iter().zip(needed).filter_map(page).collect()
@@ -284,17 +363,7 @@ impl Backlog {
             if self.lanes.get(&page.lane).is_none_or(|lane| lane.pulling.as_ref() != Some(&page.from)) {
                 continue;
             }
-            self.edit(&page.lane, 1.0, |lane| {
-                lane.pulling = None;
-                if let Some(last) = tasks.get(page.max - 1) {
-                    lane.leave_from(last.place().next());
-                }
-                for mut task in tasks {
-                    if prepare(&mut task) {
-                        lane.load(task.place(), task);
-                    }
-                }
-            });
+            self.edit(&page.lane, 1.0, |lane| lane.fill(tasks, page.max, &mut prepare));
         }
     }
 
@@ -305,20 +374,21 @@ impl Backlog {
             let lane = Lane { weight, ..Lane::default() };
             Lane { pass: self.passes.get(&key.priority).unwrap_or(&0) + lane.stride(), ..lane }
         });
-        if let Some(turn) = lane.turn(key) {
-            self.turns.remove(&turn);
-        }
+        let old = lane.turn(key);
         self.loaded -= lane.tasks.len();
         self.incomplete -= usize::from(lane.bound().is_some());
         let result = change(&mut lane);
+        if lane.is_held {
+            lane.unload();
+        }
         self.loaded += lane.tasks.len();
         self.incomplete += usize::from(lane.bound().is_some());
         if lane.tasks.is_empty() {
             // An emptied `BTreeMap` keeps its allocation, so it is replaced.
             lane.tasks = BTreeMap::new();
         }
-        if let Some(turn) = lane.turn(key) {
-            self.turns.insert(turn);
+        self.turns.replace(key, old.as_ref(), lane.turn(key));
+        if !lane.tasks.is_empty() || lane.bound().is_some() {
             self.lanes.insert(key.clone(), lane);
         }
         result

@@ -118,7 +118,7 @@ impl Core {
     /// Starts the grace period in which pollers register at their queues' new homes after a leader change.
     pub(super) fn homes_moved(&mut self, now: i64, has_moved: &dyn Fn(&QueueKey) -> bool) {
         self.homes_settled_at = now + span::HOME_SETTLE_TIME;
-        self.concurrency.homes_moved(self.homes_settled_at, has_moved);
+        self.recount_after_election(now, has_moved);
     }
 
     /// Applies a task queue's configuration to its queues of all versions. If the fairness weights have changed, the backlog is rebuilt with the new
@@ -126,14 +126,14 @@ impl Core {
     pub(super) fn configure(&mut self, now: i64, key: QueueKey, settings: Settings) {
         let of_versions = self.queues.keys().filter(|other| other.without_version().as_ref() == Some(&key));
         let keys: Vec<QueueKey> = of_versions.cloned().chain([key.clone()]).collect();
+        let has_lost_limits = self.set_limits(now, &key, settings.concurrency.clone());
         for key in &keys {
             let Some(queue) = self.queues.get_mut(key) else { continue };
-            if queue.rate_limits.has_other_weights(&settings) {
+            if has_lost_limits || queue.rate_limits.has_other_weights(&settings) {
                 queue.forget_lanes();
             }
             queue.rate_limits.configure(now, settings.clone());
         }
-        self.concurrency.configure(&key, settings.concurrency, self.homes_settled_at);
         if settings.is_default() {
             self.settings.remove(&key);
         } else if self.settings.len() < self.limits.queues || self.settings.contains_key(&key) {
@@ -234,16 +234,18 @@ impl Core {
 
     /// Takes the queue's next task, if that task is more urgent (has a lower priority number) than `priority`.
     pub(super) fn take_next(&mut self, now: i64, key: &QueueKey, priority: i32) -> Option<Box<Task>> {
-        let next = self.next(now, key).filter(|(lane, _)| lane.priority < priority);
-        let task = next.and_then(|next| self.take(now, key, &next));
+        let task = self.dispatch(now, key, priority);
         self.revisit(now, key);
         task.map(Box::new)
     }
 
-    /// Returns the queue's next task, if the rate limits and the concurrency limit allow it now.
-    fn next(&mut self, now: i64, key: &QueueKey) -> Option<(LaneKey, Place)> {
-        let next = self.queues.get_mut(key)?.next(now)?;
-        self.concurrency.allows(now, key, &next.1).then_some(next)
+    /// Like [`Core::take_next`], within [`Core::revisit`].
+    fn dispatch(&mut self, now: i64, key: &QueueKey, priority: i32) -> Option<Task> {
+        self.concurrency.take_returned(now, key, priority).or_else(|| {
+            self.pass_over_full_lanes(now, key);
+            let next = self.queues.get_mut(key)?.next(now).filter(|(lane, _)| lane.priority < priority)?;
+            self.take(now, key, &next)
+        })
     }
 
     /// Takes a task out of a backlog. If the node is at its limit on lanes, the task's lane is evicted once it has no
@@ -252,7 +254,9 @@ impl Core {
         let is_crowded = !self.has_room_for_lanes();
         let queue = self.queues.get_mut(key)?;
         let mut task = queue.take(now, now + self.skew, next);
-        task.iter_mut().for_each(|task| self.concurrency.dispatched(now, task));
+        if task.as_mut().is_some_and(|task| self.concurrency.dispatch(now, key, task)) {
+            queue.backlog.unload_lane(&next.0);
+        }
         if is_crowded && queue.backlog.lanes().len() >= SHARE_MIN {
             queue.backlog.evict(&next.0);
         }
@@ -295,6 +299,11 @@ impl Core {
     /// its table keeps its turn, but a lane that is not in memory has none.
     pub(super) fn has_room_for_lanes(&self) -> bool {
         self.buffered < 2 * self.limits.buffered
+    }
+
+    /// Held lanes leave room for those that can dispatch.
+    pub(super) fn has_room_for_held_lanes(&self) -> bool {
+        2 * self.buffered < 3 * self.limits.buffered
     }
 
     /// Returns whether the poller's worker announced its shutdown within the last `span::SHUT_DOWN`.
@@ -452,7 +461,7 @@ impl Core {
             self.end(now, poller, Delivery::Moved);
         }
         self.buckets.retain(|_, buckets| Arc::strong_count(buckets) > 1);
-        self.concurrency.tick(now);
+        self.prune_places(now, is_home);
         self.pages.prune(now);
         self.revisit_in_turn(now, waiting);
         match self.buffered < self.limits.buffered {
@@ -517,16 +526,16 @@ impl Core {
     /// * returns started tasks whose expected poll is overdue;
     /// * at the home of a polled queue, asks the shard leaders for the queue's lanes or, once the lanes are known, for
     ///   the tasks that will soon be dispatched;
-    /// * sets the queue's timer for the next rate limit token, count of running tasks or overdue task.
+    /// * sets the queue's timer for the next rate limit token or overdue task.
     pub(super) fn revisit(&mut self, now: i64, key: &QueueKey) {
         while let Some(poller) = self.queues.get(key).and_then(Queue::first) {
             let prefetched = self.queues.get_mut(key).and_then(|queue| queue.prefetch.take(0));
-            let Some(task) = prefetched.or_else(|| self.next(now, key).and_then(|next| self.take(now, key, &next)))
-            else {
+            let Some(task) = prefetched.or_else(|| self.dispatch(now, key, i32::MAX)) else {
                 break;
             };
             self.serve(now, poller, Delivery::Task(Box::new(task)));
         }
+        self.pass_over_full_lanes(now, key);
         let turns = self.tasks_max();
         let Some(queue) = self.queues.get_mut(key) else { return };
         let overdue = queue.expected_polls.take_overdue(now);
@@ -541,17 +550,14 @@ impl Core {
                 queue.listing = Listing::UnderWay;
                 self.outputs.push(Output::List(key.clone()));
             } else if queue.listing == Listing::Done {
-                let pages = queue.begin_pull(now, turns);
+                let pages = queue.begin_pull(now, turns, &|lane| self.concurrency.room(key, &lane.fairness_key));
                 self.outputs.extend((!pages.is_empty()).then(|| Output::Pull { queue: key.clone(), pages }));
             }
         }
         recount(&mut self.buffered, queue);
         let throttled = queue.first().and_then(|_| queue.throttled_until(now));
-        let recount = self.concurrency.next_count(now, key);
-        let later = [queue.expected_polls.next_overdue(), queue.prefetch.next_overdue(), throttled, recount]
-            .into_iter()
-            .flatten()
-            .min();
+        let later =
+            [queue.expected_polls.next_overdue(), queue.prefetch.next_overdue(), throttled].into_iter().flatten().min();
         if let Some(time) = later.filter(|&time| queue.due.is_none_or(|due| time < due)) {
             if let Some(due) = queue.due.replace(time) {
                 self.due.remove(&(due, key.clone()));

@@ -60,13 +60,14 @@ mod task_guards;
 #[cfg(test)]
 mod tests;
 mod topology;
+mod turns;
 mod types;
 mod wire;
 mod workers;
 
 pub use backlog::Page;
 pub use calls::{send, Call, Reply, MESSAGE_BYTES_MAX};
-pub use concurrency::Count;
+pub use concurrency::{Count, Counted, NotCounted};
 pub use describe::{Levels, PollerInfo, QueueInfo, QueueLevel};
 pub use peer::PeerService;
 pub use query::{QueryAnswer, QueryError, QueryRequest, QUERY_WINDOW};

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use parking_lot::Mutex;
 use proto::everstep::peer::v1 as peer;
 use proto::everstep::peer::v1::offer_tasks_response::Offered as WireOffered;
+use statemachine::QueueKey;
 use tokio::sync::mpsc;
 
 use super::calls::{Call, Reply};
@@ -71,13 +72,17 @@ impl Matching {
             }
             let mut tasks = Vec::new();
             let mut polls = Vec::new();
+            let mut freed = Vec::new();
             for outgoing in batch.drain(..) {
                 match outgoing {
                     Outgoing::Task(task, reason) => tasks.push((*task, reason)),
                     Outgoing::Cancel(poll) => polls.push(poll),
+                    Outgoing::Freed(queue, lane) => {
+                        freed.push(peer::FreedPlace { queue: Some(wire::queue(&queue)), lane })
+                    }
                 }
             }
-            tokio::join!(self.offer_to(node, tasks), self.cancel_at(node, polls));
+            tokio::join!(self.offer_to(node, tasks), self.cancel_at(node, polls), self.free_at(node, freed));
         }
     }
 
@@ -85,6 +90,13 @@ impl Matching {
         if !poll_ids.is_empty() {
             let request = peer::CancelPollsRequest { node: self.shared.topology.this_node(), poll_ids };
             self.call(node, Call::CancelPolls(request)).await;
+        }
+    }
+
+    async fn free_at(&self, node: u64, freed: Vec<peer::FreedPlace>) {
+        if !freed.is_empty() {
+            let request = peer::OfferTasksRequest { node: self.shared.topology.this_node(), tasks: Vec::new(), freed };
+            self.call(node, Call::OfferTasks(request)).await;
         }
     }
 
@@ -110,6 +122,7 @@ impl Matching {
         let request = peer::OfferTasksRequest {
             node: self.shared.topology.this_node(),
             tasks: tasks.iter().map(|(task, reason)| wire::task(task, *reason)).collect(),
+            freed: Vec::new(),
         };
         match self.call(node, Call::OfferTasks(request)).await {
             Some(Reply::OfferTasks(response)) => response.offered().collect(),
@@ -122,6 +135,8 @@ pub(super) enum Outgoing {
     Task(Box<Task>, Reason),
     /// Cancels a poll that is registered at the peer.
     Cancel(u64),
+    /// A place was freed for this lane.
+    Freed(QueueKey, String),
 }
 
 /// Bounded queues of outgoing messages, one per peer, created when first needed.

@@ -166,6 +166,10 @@ impl Matching {
     }
 
     fn offer_from_peer(&self, request: peer::OfferTasksRequest) -> Result<peer::OfferTasksResponse, Status> {
+        for peer::FreedPlace { queue, lane } in request.freed {
+            let queue = wire::queue_from(queue)?;
+            self.with_inner(|inner, _| inner.core.concurrency.freed(&queue, &lane));
+        }
         let tasks = request.tasks.into_iter().map(wire::task_from).collect::<Result<Vec<_>, _>>()?;
         let homes: Vec<QueueHome> = tasks.iter().map(|(task, _)| self.home_of(&task.queue)).collect();
         let offered = self.with_inner(|inner, now| {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use everstep_base::rate_limit::{Limit, TokenBucket};
 
-use super::backlog::{Backlog, Page};
+use super::backlog::{Backlog, Page, Room};
 use super::expected_polls::ExpectedPolls;
 use super::messages::{PollSource, PollerId, QueueHome};
 use super::poller_history::PollerHistory;
@@ -228,8 +228,18 @@ impl Queue {
     }
 
     /// Returns the pages to pull from the ready tables for the next `turns` dispatches, if a pull is due.
-    pub(super) fn begin_pull(&mut self, now: i64, turns: usize) -> Vec<Page> {
-        self.backlog.begin_pull(turns, &mut |lane, weight| self.rate_limits.allows_lane(now, lane, weight))
+    pub(super) fn begin_pull(&mut self, now: i64, turns: usize, room: Room<'_>) -> Vec<Page> {
+        self.backlog.begin_pull(turns, &mut |lane, weight| self.rate_limits.allows_lane(now, lane, weight), room)
+    }
+
+    /// Returns the lane whose turn it is, once that is known.
+    pub(super) fn current_lane(&self, now: i64) -> Option<LaneKey> {
+        let allows = &mut |lane: &LaneKey, weight| self.rate_limits.allows_lane(now, lane, weight);
+        (self.listing == Listing::Done).then(|| self.backlog.current_lane(allows))?
+    }
+
+    pub(super) fn blocked_lanes(&self, now: i64, max: usize) -> Vec<LaneKey> {
+        self.backlog.blocked_lanes(max, &mut |lane, weight| self.rate_limits.allows_lane(now, lane, weight))
     }
 
     /// Returns whether to advise the worker to add a poller: tasks wait, or are added faster than dispatched (Temporal:
@@ -253,7 +263,7 @@ impl Queue {
         if self.backlog.is_empty() || !self.rate_limits.is_limited() {
             return None;
         }
-        self.rate_limits.next(now, self.backlog.lanes().map(|lane| &lane.fairness_key)).filter(|time| now < *time)
+        self.rate_limits.next(now, self.backlog.open_lanes().map(|lane| &lane.fairness_key)).filter(|time| now < *time)
     }
 
     /// Returns whether the queue can leave memory. Its tasks stay in their shards, where its next poll finds them.

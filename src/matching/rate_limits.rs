@@ -6,8 +6,11 @@ use std::sync::Arc;
 
 use everstep_base::rate_limit::{Limit, TokenBucket};
 use parking_lot::Mutex;
-use proto::temporal::api::taskqueue::v1::{RateLimitConfig, TaskQueueConfig};
+use proto::temporal::api::taskqueue::v1::RateLimitConfig;
+use statemachine::concurrency::{lane, limits};
+use statemachine::state::QueueConfig;
 
+use super::concurrency::QueueLimits;
 use super::types::{LaneKey, Task};
 
 /// The rate that stands for no limit. Workers of the Go SDK send it by default.
@@ -22,30 +25,30 @@ pub(super) struct Settings {
     /// Rate limit for a fairness key with weight 1. Each key's limit is this rate times its weight.
     key_rate: Option<f64>,
     weights: BTreeMap<String, f32>,
-    /// Maximum number of running tasks, which `concurrency` enforces.
-    pub(super) concurrency: Option<u64>,
+    pub(super) concurrency: QueueLimits,
 }
 
-impl From<TaskQueueConfig> for Settings {
-    fn from(config: TaskQueueConfig) -> Self {
+impl From<QueueConfig> for Settings {
+    fn from(row: QueueConfig) -> Self {
+        let concurrency = QueueLimits { version: row.limits_version, by_type: limits::of_queue(&row) };
+        let config = row.config.unwrap_or_default();
         let rate = |limit: Option<RateLimitConfig>| limit?.rate_limit.map(|rate| f64::from(rate.requests_per_second));
-        let concurrency = config.queue_concurrency_limit.and_then(|config| config.concurrency_limit);
         Self {
             rate: rate(config.queue_rate_limit),
             key_rate: rate(config.fairness_keys_rate_limit_default),
             weights: config.fairness_weight_overrides,
-            concurrency: concurrency.map(|limit| limit.concurrent_tasks.max(0) as u64),
+            concurrency,
         }
     }
 }
 
 impl Settings {
     pub(super) fn is_default(&self) -> bool {
-        *self == Self::default()
+        !self.has_limit() && self.weights.is_empty()
     }
 
     pub(super) fn has_limit(&self) -> bool {
-        self.rate.is_some() || self.key_rate.is_some() || self.concurrency.is_some()
+        self.rate.is_some() || self.key_rate.is_some() || !self.concurrency.by_type.is_empty()
     }
 }
 
@@ -137,7 +140,7 @@ impl RateLimits {
         work: impl FnOnce(&mut TokenBucket<i64>) -> T,
     ) -> Option<T> {
         let limit = Limit::per_second(self.settings.key_rate? * f64::from(weight));
-        let keys = &mut self.buckets.lock().keys;
+        let (key, keys) = (lane::fairness_key(key), &mut self.buckets.lock().keys);
         if keys.len() >= KEYS_MAX && !keys.contains_key(key) {
             keys.clear();
         }
@@ -155,9 +158,11 @@ impl RateLimits {
         let keys = &self.buckets.lock().keys;
         let keys = match self.settings.key_rate {
             Some(_) if keys.is_empty() => Some(now),
-            Some(_) => {
-                Some(waiting.filter_map(|key| keys.get(key).map_or(Some(now), |one| one.next_token(now))).min()?)
-            }
+            Some(_) => Some(
+                waiting
+                    .filter_map(|key| keys.get(lane::fairness_key(key)).map_or(Some(now), |one| one.next_token(now)))
+                    .min()?,
+            ),
             None => None,
         };
         queue.max(keys)
@@ -165,6 +170,6 @@ impl RateLimits {
 
     /// Returns the configured weight of the task's fairness key, or else the weight that came with the task.
     pub(super) fn weight(&self, task: &Task) -> f32 {
-        self.settings.weights.get(&task.fairness_key).copied().unwrap_or(task.fairness_weight)
+        self.settings.weights.get(lane::fairness_key(&task.fairness_key)).copied().unwrap_or(task.fairness_weight)
     }
 }

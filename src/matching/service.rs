@@ -9,8 +9,8 @@ use everstep_base::{boxed, periodic};
 use futures::future::join_all;
 use parking_lot::Mutex;
 use proto::everstep::peer::v1 as peer;
-use proto::temporal::api::taskqueue::v1::TaskQueueConfig;
 use statemachine::op::TaskRef;
+use statemachine::state::QueueConfig;
 use statemachine::QueueKey;
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch, Notify};
@@ -139,7 +139,7 @@ impl Matching {
     }
 
     /// Applies the configuration of queues.
-    pub fn configure(&self, settings: Vec<(QueueKey, TaskQueueConfig)>) {
+    pub fn configure(&self, settings: Vec<(QueueKey, QueueConfig)>) {
         self.with_inner(|inner, now| {
             for (queue, config) in settings {
                 inner.core.configure(now, queue, config.into());
@@ -393,7 +393,7 @@ impl Matching {
         if inner.wakes_earlier() {
             self.shared.changed.notify_one();
         }
-        if inner.core.concurrency.is_count_due() {
+        if std::mem::take(&mut inner.core.concurrency.is_count_sooner) {
             self.shared.count_due.notify_one();
         }
         drop(inner);

@@ -18,6 +18,7 @@ pub struct Task {
     pub queue: QueueKey,
     pub task: op::TaskRef,
     pub priority: i32,
+    /// Names the task's lane. For a run that waits for a place, it includes the workflow type.
     pub fairness_key: String,
     pub fairness_weight: f32,
     pub ready_time: i64,
@@ -95,10 +96,10 @@ impl Task {
     }
 
     pub fn key(&self) -> TaskKey {
-        let op::TaskRef { scheduled_event_id, stamp, attempt, .. } = self.task;
+        let op::TaskRef { scheduled_event_id, stamp, attempt, enqueues, .. } = self.task;
         match &self.query {
             Some(query) => TaskKey::Query { source: query.asking_node, id: query.id },
-            None => TaskKey::Stored { run_id: self.task.run_id.clone(), scheduled_event_id, stamp, attempt },
+            None => TaskKey::Stored { run_id: self.task.run_id.clone(), scheduled_event_id, stamp, attempt, enqueues },
         }
     }
 }
@@ -132,7 +133,7 @@ impl Place {
 /// Identity of a task within its queue. Run ids are unique, so the workflow id is not needed.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum TaskKey {
-    Stored { run_id: String, scheduled_event_id: i64, stamp: u64, attempt: i32 },
+    Stored { run_id: String, scheduled_event_id: i64, stamp: u64, attempt: i32, enqueues: u32 },
     Query { source: u64, id: u64 },
 }
 

@@ -73,6 +73,7 @@ async fn of_everstep(migration: &Migration, report: &mut Report) -> anyhow::Resu
     if own.namespace.is_some_and(|namespace| namespace.limits.is_some()) {
         report.dropped("the namespace's quotas stay behind");
     }
+    crate::concurrency::report(migration, report).await?;
     let others = if target.is_everstep() { target.migration().await?.settings } else { Default::default() };
     let configs = [own.settings, others].map(|values| Config::with_live_values(&values));
     for key in Key::ALL {

@@ -10,6 +10,7 @@
 //! any moment and run again.
 
 mod callbacks;
+mod concurrency;
 mod decoded_payloads;
 mod dropped;
 mod endpoints;
@@ -52,6 +53,8 @@ pub struct Concessions {
     pub leave_refused: bool,
     /// Running activities start again on Temporal.
     pub restart_activities: bool,
+    /// Temporal starts a schedule's next workflow beside one that is running.
+    pub overlap_schedules: bool,
 }
 
 /// The two servers of a migration.

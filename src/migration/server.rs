@@ -20,7 +20,7 @@ use proto::temporal::api::operatorservice::v1 as operator;
 use proto::temporal::api::workflowservice::v1 as api;
 use proto::temporal::server::api::adminservice::v1 as admin;
 use proto::Message;
-use statemachine::state;
+use statemachine::{concurrency, state};
 use tokio::time::{sleep, timeout, Instant};
 use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::Endpoint;
@@ -114,6 +114,10 @@ rpcs! { operator::operator_service_server:
 rpcs! { admin::admin_service_server:
     DescribeMutableStateRequest -> DescribeMutableStateResponse,
     ImportWorkflowExecutionRequest -> ImportWorkflowExecutionResponse,
+}
+rpcs! { concurrency::concurrency_service_server:
+    DescribeConcurrencyRequest -> DescribeConcurrencyResponse,
+    UpdateConcurrencyRequest -> UpdateConcurrencyResponse,
 }
 rpcs! { own::migration_service_server:
     ChangeMigrationRequest -> ChangeMigrationResponse,

@@ -66,6 +66,7 @@ impl Names {
 
 pub fn is_custom(name: &str) -> bool {
     !name.starts_with("Temporal")
+        && name != attributes::WAITS_FOR
         && attributes::SYSTEM.iter().all(|(known, _)| *known != name)
         && attributes::PREDEFINED.iter().all(|(known, ..)| *known != name)
 }
@@ -148,10 +149,11 @@ pub async fn copy_queue_settings(migration: &Migration, mut met: Names, report: 
     if migration.target.is_everstep() {
         met.queues.extend(migration.target.configured_queues().await?);
     }
-    let kinds = [TaskQueueType::Workflow, TaskQueueType::Activity];
-    let queues = futures::stream::iter(met.queues.iter().flat_map(|name| kinds.map(|kind| (name, kind))));
-    let copied =
-        queues.map(|(name, kind)| async move { Ok::<_, Failed>((name, copy_queue(migration, name, kind).await?)) });
+    let copied = futures::stream::iter(&met.queues).map(|name| async move {
+        let of_workflows = copy_queue(migration, name, TaskQueueType::Workflow).await?;
+        let of_activities = copy_queue(migration, name, TaskQueueType::Activity).await?;
+        Ok::<_, Failed>((name, of_workflows.or(of_activities).or(crate::concurrency::copy(migration, name).await?)))
+    });
     let mut copied = copied.buffer_unordered(super::runs::CONCURRENCY);
     while let Some((name, refusal)) = copied.try_next().await? {
         refusal.into_iter().for_each(|reason| report.problem(Problem::new("task queue", name, reason)));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use everstep_api::call::Call;
 use everstep_api::workflow_service::inspect;
-use everstep_api::{ApiParts, BacklogHistory, Frontend, OperatorService, WorkflowService};
+use everstep_api::{ApiParts, BacklogHistory, ConcurrencyService, Frontend, OperatorService, WorkflowService};
 use everstep_cluster::{AdminService, ReadOnly};
 use everstep_reads::attention::Attention;
 use everstep_reads::pending::Pending;
@@ -30,6 +30,7 @@ pub(super) fn services(
         workflows: Arc::new(WorkflowService::new(frontend.clone())),
         operators: Arc::new(OperatorService::new(frontend.clone())),
         admin,
+        concurrency: Arc::new(ConcurrencyService { frontend: frontend.clone() }),
         inspect: Arc::new(Inspector { frontend, backlogs }),
         authenticator: parts.authenticator.clone(),
         audit: parts.audit.clone(),

@@ -14,7 +14,7 @@ use crate::storage::ReadView;
 const BYTES_MAX: usize = 2 << 20;
 /// The cached tables: those whose rows are usually read again soon after a write. Every entry reads `Overrides`, so
 /// those rows are cached after a read too.
-const TABLES: [Table; 7] = [
+const TABLES: [Table; 9] = [
     Table::Current,
     Table::Run,
     Table::Activity,
@@ -22,6 +22,8 @@ const TABLES: [Table; 7] = [
     Table::Visible,
     Table::ShardTime,
     Table::Overrides,
+    Table::Fence,
+    Table::HolderCount,
 ];
 
 /// Values by key; `None` for a deleted row.
@@ -75,7 +77,7 @@ impl Kv for CurrentRows<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Fault> {
         match self.recent.get(key) {
             Some(value) => Ok(value.clone()),
-            None if key.get(2) == Some(&(Table::Overrides as u8)) => {
+            None if [Table::Overrides, Table::Fence].iter().any(|table| key.get(2) == Some(&(*table as u8))) => {
                 let value = self.stored.get(key)?;
                 self.missed.borrow_mut().insert(key.into(), value.clone());
                 Ok(value)

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proto::temporal::api::failure::v1::Failure;
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
+use statemachine::concurrency::lane;
+use statemachine::concurrency::workflow::place_for;
 use statemachine::deployment::version;
 use statemachine::quarantine::SubjectKind;
 use statemachine::reject::Decided;
@@ -50,6 +52,12 @@ pub enum Reason {
         endpoint: String,
         pattern: String,
     },
+    /// Children wait for a place in this lane, and each one's message is its parent's id. The caller finds out whether an
+    /// ancestor holds the place.
+    WaitsForParent {
+        queue: String,
+        lane: String,
+    },
     /// Tasks wait in this queue. The caller asks matching whether it has workers.
     NoWorker {
         queue: String,
@@ -78,7 +86,7 @@ pub struct Group {
     pub is_encoded: bool,
 }
 
-/// A namespace's stuck runs, grouped by cause. Each run is in only one group.
+/// A namespace's stuck runs, grouped by cause. Only a child that waits for a place can be in two groups.
 #[derive(Debug, Clone, Default)]
 pub struct Attention {
     pub groups: BTreeMap<Reason, Group>,
@@ -88,6 +96,7 @@ pub struct Attention {
     /// Runs with waiting tasks have separate limits. Most of their queues turn out to have workers, and these runs must
     /// not crowd out real failures.
     waiting: Usage,
+    children: Usage,
 }
 
 /// Number of groups and listed runs that count against one set of limits.
@@ -104,7 +113,11 @@ impl Attention {
     }
 
     pub fn add(&mut self, reason: Reason, mut run: StuckRun) {
-        let used = if matches!(reason, Reason::NoWorker { .. }) { &mut self.waiting } else { &mut self.failing };
+        let used = match reason {
+            Reason::NoWorker { .. } => &mut self.waiting,
+            Reason::WaitsForParent { .. } => &mut self.children,
+            _ => &mut self.failing,
+        };
         if used.groups >= GROUPS_MAX && !self.groups.contains_key(&reason) {
             self.is_partial = true;
             return;
@@ -152,15 +165,33 @@ pub fn search(
             found.add(Reason::Quarantined, stuck(info, None, 0));
             return true;
         }
-        match problem(rows, RunKey::of_place(&place), now) {
-            Ok(Some((reason, message, attempt))) => found.add(reason, stuck(info, message, attempt)),
-            Ok(None) => {}
-            Err(error) => fault = Some(error),
-        }
+        fault = examine(rows, RunKey::of_place(&place), info, now, found).err();
         fault.is_none()
     })?;
     found.is_partial |= !is_complete;
     fault.map_or(Ok(()), |fault| Err(fault.into()))
+}
+
+fn examine(
+    rows: &dyn Kv,
+    key: RunKey,
+    info: WorkflowExecutionInfo,
+    now: i64,
+    found: &mut Attention,
+) -> Result<(), Fault> {
+    let Some(run) = tables::run(rows, key)? else { return Ok(()) };
+    if let Some(parent) =
+        run.parent.as_ref().filter(|parent| run.awaits_place && parent.namespace_id == run.namespace_id)
+    {
+        let place = place_for(&run);
+        let reason =
+            Reason::WaitsForParent { queue: place.task_queue, lane: lane::name(&place.workflow_type, &place.key) };
+        found.add(reason, stuck(info.clone(), Some(FailureMessage::Text(parent.workflow_id.clone())), 0));
+    }
+    if let Some((reason, message, attempt)) = problem(rows, key, &run, now)? {
+        found.add(reason, stuck(info, message, attempt));
+    }
+    Ok(())
 }
 
 fn stuck(info: WorkflowExecutionInfo, message: Option<FailureMessage>, attempt: i32) -> StuckRun {
@@ -169,9 +200,13 @@ fn stuck(info: WorkflowExecutionInfo, message: Option<FailureMessage>, attempt: 
 }
 
 /// Returns a run's most serious problem, with its failure message and attempt number.
-fn problem(rows: &dyn Kv, key: RunKey, now: i64) -> Result<Option<(Reason, Option<FailureMessage>, i32)>, Fault> {
-    let Some(run) = tables::run(rows, key)? else { return Ok(None) };
-    if let Some(failure) = task_failure(rows, key, &run)? {
+fn problem(
+    rows: &dyn Kv,
+    key: RunKey,
+    run: &state::Run,
+    now: i64,
+) -> Result<Option<(Reason, Option<FailureMessage>, i32)>, Fault> {
+    if let Some(failure) = task_failure(rows, key, run)? {
         let (pattern, message) = summarise(&failure);
         let reason = Reason::TaskFails { workflow_type: run.workflow_type.clone(), pattern };
         return Ok(Some((reason, Some(message), run.task.as_ref().map_or(0, |task| task.attempt))));

@@ -13,10 +13,13 @@ use proto::temporal::api::workflow::v1::{
     WorkflowExecutionConfig, WorkflowExecutionExtendedInfo, WorkflowExecutionInfo, WorkflowExecutionPauseInfo,
 };
 use proto::temporal::api::workflowservice::v1::DescribeWorkflowExecutionResponse;
+use statemachine::concurrency::workflow::place_for;
 use statemachine::deployment::version::dotted;
 use statemachine::reject::Decided;
 use statemachine::tables::{self, RunKey};
 use statemachine::time::{duration, duration_if_set, timestamp, timestamp_if_set, SECOND};
+use statemachine::visibility::attributes::WAITS_FOR;
+use statemachine::workflow::keywords::keyword_payload;
 use statemachine::{state, Kv, Reject};
 
 /// Go's zero time, which Temporal returns for a run without a timeout (golden scenarios).
@@ -60,9 +63,13 @@ pub fn describe(
     let (key, run) = resolve(kv, namespace_id, workflow_id, run_id)?;
     let activities = tables::activities(kv, key)?;
     let children = tables::children(kv, key)?;
+    let mut info = info(&run);
+    if let Some(place) = awaited_place(&run) {
+        info.search_attributes.get_or_insert_default().indexed_fields.insert(WAITS_FOR.into(), keyword_payload(&place));
+    }
     Ok(DescribeWorkflowExecutionResponse {
         execution_config: Some(config(&run)),
-        workflow_execution_info: Some(info(&run)),
+        workflow_execution_info: Some(info),
         pending_activities: activities.iter().map(|activity| pending_activity(activity, now)).collect(),
         pending_children: children.into_iter().map(pending_child).collect(),
         pending_workflow_task: run.task.as_ref().filter(|_| run.close_time == 0).map(pending_task),
@@ -70,6 +77,12 @@ pub fn describe(
         pending_nexus_operations: super::nexus::pending(kv, key, &run)?,
         workflow_extended_info: Some(extended_info(&run)),
     })
+}
+
+/// Says in words what a run waits for under a concurrency limit.
+pub fn awaited_place(run: &state::Run) -> Option<String> {
+    let place = run.awaits_place.then(|| place_for(run))?;
+    Some(format!("a worker, and a place under the concurrency limits of {} (key '{}')", place.workflow_type, place.key))
 }
 
 /// Returns the run's completion callbacks in the order in which they were attached.

@@ -4,6 +4,7 @@ use proto::temporal::api::common::v1::Payload;
 use proto::temporal::api::failure::v1::failure::FailureInfo;
 use proto::temporal::api::failure::v1::Failure;
 use proto::temporal::api::history::v1::history_event::Attributes;
+use statemachine::concurrency::workflow::place_for;
 use statemachine::deployment::route;
 use statemachine::reject::Decided;
 use statemachine::tables::{self, RunKey};
@@ -34,7 +35,15 @@ pub fn pending(kv: &dyn Kv, namespace_id: &str, workflow_id: &str, run_id: &str)
     let first_events = ids.into_iter().take(FIRST_EVENTS_MAX).map(|id| tables::event(kv, key, id));
     let first_events = first_events.collect::<Result<_, _>>()?;
     let activity_versions = activities.into_iter().filter_map(|it| Some((it.activity_id, it.queued_for?))).collect();
-    Ok(Pending { timers, version, activity_versions, first_events, task_failure: task_failure(kv, key, &run)? })
+    let awaited_place = run.awaits_place.then(|| place_for(&run));
+    Ok(Pending {
+        timers,
+        awaited_place,
+        version,
+        activity_versions,
+        first_events,
+        task_failure: task_failure(kv, key, &run)?,
+    })
 }
 
 /// Returns why the workflow task of a run keeps failing, if it does.

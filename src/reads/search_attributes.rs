@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use proto::temporal::api::common::v1::Payload;
 use proto::temporal::api::enums::v1::IndexedValueType as Kind;
 use statemachine::rfc3339;
+use statemachine::visibility::attributes::OF_PRIORITY;
 pub use statemachine::visibility::attributes::{type_name, PREDEFINED, SYSTEM};
 
 /// Names that Temporal reserves although they are not search attributes.
@@ -23,7 +24,8 @@ pub fn system_kind(name: &str) -> Option<Kind> {
 
 /// Returns the type of a predefined attribute.
 pub fn predefined_kind(name: &str) -> Option<Kind> {
-    PREDEFINED.iter().find(|(known, ..)| *known == name).map(|(_, kind, _)| *kind)
+    let mut all = PREDEFINED.iter().map(|(name, kind, _)| (*name, *kind)).chain(OF_PRIORITY);
+    all.find(|(known, _)| *known == name).map(|(_, kind)| kind)
 }
 
 /// Returns true if a namespace cannot use the name for a custom attribute.

@@ -12,9 +12,9 @@ use crate::reject::{code, Decided, Stop};
 use crate::system::calls::once;
 use crate::workflow::history_limits::within_limits;
 use crate::{
-    access, activity, batch, callback, deadline, deployment, migration, namespace, nexus, outbox, quarantine, resync,
-    schedule, settings, split, standalone, standby, system, tables, time_zones, update, visibility, workflow, Context,
-    Effect, Fault, Format, Reject, Rule, Txn,
+    access, activity, batch, callback, concurrency, deadline, deployment, migration, namespace, nexus, outbox,
+    quarantine, resync, schedule, settings, split, standalone, standby, system, tables, time_zones, update, visibility,
+    workflow, Context, Effect, Fault, Format, Reject, Rule, Txn,
 };
 
 /// Result of applying one proposal.
@@ -178,7 +178,7 @@ pub fn shard_row_for(proposal: &Proposal, shard: tables::ShardRow) -> Result<tab
     // Replicas agree to refuse an entry only if all of them know `Rule::Quarantine`, so a refusal may raise the format
     // to that rule's.
     let format = if proposal.refusal.is_some() { format.max(Rule::Quarantine.since()) } else { format };
-    Ok(tables::ShardRow { time: outbox::not_before_sent(proposed.max(shard.time), format, proposal), format, ..shard })
+    Ok(tables::ShardRow { time: outbox::not_before_cause(proposed.max(shard.time), format, proposal), format, ..shard })
 }
 
 /// Refuses an op that this node's version or the shard's format does not know.
@@ -206,6 +206,7 @@ fn rule_of(kind: &Kind) -> Option<Rule> {
         Kind::SetReplicas(_) => Some(Rule::ReplicasOnVoters),
         Kind::ChangeShards(_) | Kind::RetireShard(_) => Some(Rule::Splits),
         Kind::PutSettings(_) | Kind::CopyLimits(_) => Some(Rule::LiveSettings),
+        Kind::Concurrency(_) => Some(Rule::KeyConcurrency),
         _ => None,
     }
 }
@@ -282,6 +283,7 @@ fn decide(ctx: &mut Context<'_, '_>, kind: &Kind) -> Decided<answer::Kind> {
         Kind::RetireShard(op) => split::retire(ctx, op),
         Kind::PutSettings(op) => once(ctx, |ctx| settings::put(ctx, op)),
         Kind::CopyLimits(op) => settings::copy(ctx, op),
+        Kind::Concurrency(op) => concurrency::decide(ctx, op),
         Kind::JoinNode(op) => system::members::join(ctx, op),
         Kind::RemoveNode(op) => system::members::remove(ctx, op),
         Kind::FinishNode(op) => system::members::finish(ctx, op),

@@ -121,6 +121,11 @@ pub enum Effect {
         namespace: String,
         what: ScheduleEvent,
     },
+    /// A place under a concurrency limit was freed, for which tasks may wait in this lane.
+    PlaceFreed {
+        queue: QueueKey,
+        lane: String,
+    },
     /// The settings of a task queue changed.
     QueueConfigChanged {
         queue: QueueKey,

@@ -248,6 +248,11 @@ rules! {
     // Settings
     /// The cluster stores settings, which override the limits in proposals, also for single namespaces.
     LiveSettings since V4;
+
+    /// Concurrency limits count per fairness key and workflow type, and the shards fence the home that enforces them.
+    KeyConcurrency since V4;
+    /// Lists have the priority key and the fairness key of a run as search attributes.
+    PriorityAttributes since V4;
 }
 
 /// A format version. A release freezes its newest format, so the first new rule after a release needs a new format.

@@ -30,6 +30,7 @@ pub mod budget;
 pub mod callback;
 pub mod checked;
 pub mod child;
+pub mod concurrency;
 pub mod context;
 pub mod deadline;
 pub mod deployment;

@@ -13,6 +13,8 @@ use everstep_base::listener::Client;
 use prost::Name;
 use proto::everstep::admin::v1 as admin;
 use proto::everstep::admin::v1::admin_server::Admin;
+use proto::everstep::concurrency::v1 as limits;
+use proto::everstep::concurrency::v1::concurrency_service_server::{ConcurrencyService, SERVICE_NAME as CONCURRENCY};
 use proto::temporal::api::operatorservice::v1 as operator;
 use proto::temporal::api::operatorservice::v1::operator_service_server::OperatorService;
 use proto::temporal::api::workflowservice::v1 as workflow;
@@ -35,6 +37,7 @@ pub struct Services {
     pub workflows: Arc<dyn WorkflowService>,
     pub operators: Arc<dyn OperatorService>,
     pub admin: Arc<dyn Admin>,
+    pub concurrency: Arc<dyn ConcurrencyService>,
     pub inspect: Arc<dyn Inspect>,
     pub caches: Caches,
     pub memory: Memory,
@@ -226,6 +229,11 @@ calls! { operators, OPERATORS, operator {
     list_search_attributes(ListSearchAttributesRequest) -> ListSearchAttributesResponse;
     remove_search_attributes(RemoveSearchAttributesRequest) -> RemoveSearchAttributesResponse;
     update_nexus_endpoint(UpdateNexusEndpointRequest) -> UpdateNexusEndpointResponse;
+} }
+
+calls! { concurrency, CONCURRENCY, limits {
+    describe_concurrency(DescribeConcurrencyRequest) -> DescribeConcurrencyResponse;
+    update_concurrency(UpdateConcurrencyRequest) -> UpdateConcurrencyResponse;
 } }
 
 calls! { admin, ADMIN, admin {

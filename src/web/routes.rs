@@ -6,8 +6,8 @@ use axum::Router;
 
 use super::login::Login;
 use super::pages::{
-    activities, attention, batches, cluster, deployments, endpoints, exported, live_settings, namespaces, overview,
-    schedules, settings, task_queues, workers, workflow, workflows,
+    activities, attention, batches, cluster, concurrency, deployments, endpoints, exported, live_settings, namespaces,
+    overview, schedules, settings, task_queues, workers, workflow, workflows,
 };
 
 /// Maximum size of a submitted form. It leaves space for the largest payload after URL encoding.
@@ -37,7 +37,7 @@ pub(super) fn pages(file_bytes_max: usize) -> Router<Login> {
         .route("/activities", get(activities::list))
         .route("/activities/{activity}/{run}", get(activities::one).post(activities::change))
         .route("/task-queues", get(task_queues::list))
-        .route("/task-queues/{queue}", get(task_queues::one))
+        .route("/task-queues/{queue}", get(task_queues::one).post(concurrency::change))
         .route("/workers", get(workers::list))
         .route("/deployments", get(deployments::list))
         .route("/deployments/{deployment}", get(deployments::one).post(deployments::change))

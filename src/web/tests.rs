@@ -34,6 +34,7 @@ use proto::temporal::api::worker::v1::WorkerListInfo;
 use proto::temporal::api::workflow::v1::{PendingActivityInfo, WorkflowExecutionInfo};
 use proto::temporal::api::workflowservice::v1::workflow_service_server::WorkflowService;
 use proto::temporal::api::workflowservice::v1::*;
+use statemachine::concurrency;
 use statemachine::quarantine::{Quarantine, Subject};
 use tonic::{Request as Call, Response as Answer};
 use tower::ServiceExt;
@@ -274,6 +275,19 @@ impl Inspect for Hostile {
     }
 }
 
+#[tonic::async_trait]
+impl concurrency::concurrency_service_server::ConcurrencyService for Hostile {
+    async fn describe_concurrency(
+        &self,
+        _: Call<concurrency::DescribeConcurrencyRequest>,
+    ) -> Result<Answer<concurrency::DescribeConcurrencyResponse>, Status> {
+        let limit = Some(concurrency::Limit { keys: [(HOSTILE.into(), 1)].into(), ..Default::default() });
+        let holders = vec![concurrency::Execution { id: HOSTILE.into(), key: HOSTILE.into(), ..Default::default() }];
+        let by_workflow_type = [(HOSTILE.into(), concurrency::Usage { limit, holders, ..Default::default() })].into();
+        Ok(Answer::new(concurrency::DescribeConcurrencyResponse { by_workflow_type }))
+    }
+}
+
 fn quarantined() -> admin::Quarantined {
     let subject = Some(Subject { id: HOSTILE.into(), ..Default::default() });
     let quarantine = Some(Quarantine { subject, op: HOSTILE.into(), reason: HOSTILE.into(), ..Default::default() });
@@ -287,6 +301,7 @@ fn services() -> Services {
         memory: crate::Memory::new(4 << 30),
         operators: hostile.clone(),
         admin: hostile.clone(),
+        concurrency: hostile.clone(),
         inspect: hostile,
         caches: Default::default(),
         authenticator: None,

@@ -6,6 +6,7 @@ mod commands;
 mod compat;
 mod completions;
 mod compression;
+mod concurrency;
 mod deep_failures;
 mod deployments;
 mod health;

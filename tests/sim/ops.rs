@@ -71,6 +71,7 @@ ops! {
     ChangeShards since Splits by Split;
     PutSettings since LiveSettings by PutSettings;
     CopyLimits since LiveSettings by CopyLimits;
+    Concurrency since KeyConcurrency by LimitConcurrency;
     RecoverCluster by RecoverCluster;
     RestoreCluster by RestoreCluster;
     SwitchFormat by ConfirmFormat;

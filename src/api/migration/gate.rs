@@ -26,7 +26,7 @@ const HARMLESS: &[&str] = &["Count", "Describe", "Get", "List", "Scan", "RecordW
 /// Workers' polls, which wait in [`opens`]. They get no error, because SDKs cannot shut down while they retry a poll.
 const POLLS: &[&str] = &["PollActivityTaskQueue", "PollNexusTaskQueue", "PollWorkflowTaskQueue"];
 /// RPCs with which the migration itself changes a closed namespace.
-const OF_MIGRATION: &[&str] = &["AddSearchAttributes", "PatchSchedule", "UpdateTaskQueueConfig"];
+const OF_MIGRATION: &[&str] = &["AddSearchAttributes", "PatchSchedule", "UpdateConcurrency", "UpdateTaskQueueConfig"];
 
 /// Lets the RPC `method` pass, or refuses it. Returns the namespace as it is after a wait.
 pub async fn pass<T>(

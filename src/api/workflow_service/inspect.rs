@@ -56,6 +56,7 @@ pub async fn attention(
     for reason in served.buffer_unordered(QUEUES_TOGETHER).collect::<Vec<_>>().await.into_iter().flatten() {
         found.groups.remove(&reason);
     }
+    super::blocked_children::keep_blocked(frontend, &namespace.id, &mut found, call.until(CALL_TIMEOUT)).await?;
     Ok(found)
 }
 

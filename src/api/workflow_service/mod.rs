@@ -5,7 +5,9 @@
 pub mod activity_control;
 mod assemble;
 pub mod batch;
+mod blocked_children;
 mod completion_pages;
+pub(crate) mod concurrency;
 mod control;
 pub(super) mod deployment;
 mod describe;

@@ -9,6 +9,7 @@ use std::time::Duration;
 use everstep_base::token::{bad_task_token, QueryRef, TokenKind};
 use everstep_cluster::{Buffered, Target, SYSTEM_SHARD};
 use everstep_matching::{QueryAnswer, QueryError, QueryRequest, QUERY_WINDOW};
+use everstep_reads::describe::awaited_place;
 use everstep_reads::requests::{FoundRun, GetRun};
 use proto::everstep::peer::v1::QueryTask;
 use proto::temporal::api::enums::v1::{
@@ -34,6 +35,8 @@ use crate::validate;
 
 /// Once a workflow task has reached this attempt, queries fail with "Workflow Task in failed state".
 const FAILING_ATTEMPTS: i32 = 3;
+/// How long a query waits for a run to get its place under a concurrency limit.
+const PLACE_WAIT: Duration = Duration::from_secs(5);
 
 pub async fn query(
     frontend: &Frontend,
@@ -48,6 +51,7 @@ pub async fn query(
     validate::blob(query.query_args.as_ref(), &frontend.settings(&namespace).limits)?;
     let condition = call.message.query_reject_condition();
     let deadline = call.until(CALL_TIMEOUT);
+    let place_deadline = deadline.min(Instant::now() + PLACE_WAIT);
     let _waiting = frontend.quotas.enter(&namespace, LongPoll::Query)?;
     let (mut run_id, mut watch) = (execution.run_id, None);
     loop {
@@ -62,14 +66,19 @@ pub async fn query(
             let query_rejected = Some(QueryRejected { status: status as i32 });
             return Ok(QueryWorkflowResponse { query_rejected, ..Default::default() });
         }
-        if first_task_comes(&run, everstep_base::clock::now(), deadline.saturating_duration_since(Instant::now())) {
+        let may_get_place = run.awaits_place && Instant::now() < place_deadline;
+        if may_get_place
+            || first_task_comes(&run, everstep_base::clock::now(), deadline.saturating_duration_since(Instant::now()))
+        {
             run_id.clone_from(&run.run_id);
             let target = Target::Workflow { namespace_id: &namespace.id, workflow_id: &execution.workflow_id };
             match &mut watch {
                 // Start watching the run and then read it again, so that a change just before the watch began is not
                 // missed.
                 None => watch = Some(frontend.router.directory.watch(target, &run_id)),
-                Some(watch) => drop(timeout_at(deadline, watch.changed()).await),
+                Some(watch) => {
+                    drop(timeout_at(if may_get_place { place_deadline } else { deadline }, watch.changed()).await)
+                }
             }
             continue;
         }
@@ -120,6 +129,9 @@ fn require_ready(run: &state::Run) -> Result<(), Reject> {
     let not_ready = |message: &str| {
         Err(Reject::with_detail(code::FAILED_PRECONDITION, message, &WorkflowNotReadyFailure::default()))
     };
+    if let Some(place) = awaited_place(run) {
+        return not_ready(&format!("The workflow waits for {place}."));
+    }
     match &run.task {
         _ if !open && !started => not_ready("Workflow execution closed before WorkflowTaskStarted event"),
         None if open && !started => not_ready("Workflow task is not scheduled yet."),

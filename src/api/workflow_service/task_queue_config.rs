@@ -3,10 +3,13 @@
 use proto::temporal::api::enums::v1::TaskQueueType;
 use proto::temporal::api::workflowservice::v1::update_task_queue_config_request::RateLimitUpdate;
 use proto::temporal::api::workflowservice::v1::{UpdateTaskQueueConfigRequest, UpdateTaskQueueConfigResponse};
+use statemachine::concurrency::limits::KEY_BYTES_MAX;
+use statemachine::concurrency::{queue_of, ACTIVITIES};
 use statemachine::op::op::Kind;
 use statemachine::op::{answer, UpdateQueueConfig};
 use statemachine::{Reject, Rule};
 
+use super::concurrency::await_fences;
 use crate::call::Call;
 use crate::errors::ApiError;
 use crate::frontend::{Frontend, CALL_TIMEOUT};
@@ -14,8 +17,6 @@ use crate::validate;
 
 /// Maximum length of the reason for changing a limit (Temporal: limit.maxIDLength).
 const REASON_CHARACTERS_MAX: usize = 1000;
-/// Temporal's maximum length of a fairness key.
-const FAIRNESS_KEY_BYTES_MAX: usize = 64;
 
 pub async fn update(
     frontend: &Frontend,
@@ -29,8 +30,14 @@ pub async fn update(
         let text = "a concurrency limit can be set once the cluster has switched to data format 3";
         return Err(Reject::failed_precondition(text).into());
     }
+    let has_fences = call.message.update_queue_concurrency_limit.is_some() && frontend.has(Rule::KeyConcurrency);
+    let queue = queue_of(&namespace.id, &call.message.task_queue, ACTIVITIES);
     let op = UpdateQueueConfig { namespace_id: namespace.id.clone(), request: Some(call.message) };
-    match frontend.propose_to_system(Kind::UpdateQueueConfig(op), deadline).await?.answer {
+    let done = frontend.propose_to_system(Kind::UpdateQueueConfig(op), deadline).await?;
+    if has_fences {
+        await_fences(frontend, &queue, deadline).await?;
+    }
+    match done.answer {
         answer::Kind::QueueConfig(answer) => Ok(UpdateTaskQueueConfigResponse { config: answer.config }),
         _ => Err(ApiError::Internal("unexpected answer to UpdateQueueConfig")),
     }
@@ -55,7 +62,7 @@ pub fn check(request: &UpdateTaskQueueConfigRequest) -> Result<(), Reject> {
     check_concurrency(request)?;
     validate::length("Identity", &request.identity)?;
     for (key, weight) in &request.set_fairness_weight_overrides {
-        if key.len() > FAIRNESS_KEY_BYTES_MAX {
+        if key.len() > KEY_BYTES_MAX {
             return Err(Reject::invalid_argument(format!("fairness key {key:?} is longer than allowed")));
         }
         if weight.is_nan() || *weight <= 0.0 {

@@ -8,6 +8,7 @@ use prost::Name;
 use prost_reflect::{DescriptorPool, DynamicMessage, MapKey, MessageDescriptor, MethodDescriptor, Value};
 use proto::everstep::admin::v1::SettingChange;
 use proto::Message;
+use statemachine::concurrency::limits;
 use statemachine::settings::VALUES_MAX;
 use statemachine::text::truncate;
 
@@ -33,6 +34,7 @@ const FIELDS: &[&str] = &[
     "nodes",
     "open_workflows",
     "operation_id",
+    "per_key",
     "permissions",
     "pollers",
     "replaced_by",
@@ -48,9 +50,13 @@ const FIELDS: &[&str] = &[
     "step",
     "stored_bytes",
     "task_queue",
+    "total",
     "undo",
+    "unset_all",
+    "unset_keys",
     "visibility_query",
     "workflow_id",
+    "workflow_type",
 ];
 /// Longer values are truncated in the audit log. Any id that the API accepts fits.
 pub(super) const VALUE_BYTES_MAX: usize = 1000;
@@ -63,6 +69,7 @@ const MESSAGES: &[&str] = &[
     "key",
     "limits",
     "operations",
+    "set",
     "start_workflow",
     "workflow_execution",
 ];
@@ -91,6 +98,8 @@ fn collect(message: &DynamicMessage, found: &mut BTreeMap<String, String>) {
             items.iter().filter_map(Value::as_message).for_each(|inner| collect(inner, found));
         } else if field.name() == "changes" {
             found.extend(value.as_list().unwrap_or_default().iter().take(VALUES_MAX).filter_map(setting));
+        } else if field.full_name() == "everstep.concurrency.v1.Limit.keys" {
+            found.extend(value.as_map().into_iter().flatten().take(VALUES_MAX).filter_map(exception));
         } else if let Some(kind) = field.name().strip_suffix("_operation") {
             found.insert("operation".into(), kind.into());
         } else if let Some(text) = text(value).filter(|_| FIELDS.contains(&field.name())) {
@@ -107,6 +116,11 @@ fn setting(change: &Value) -> Option<(String, String)> {
         truncate(&name, VALUE_BYTES_MAX).into(),
         truncate(value.as_deref().unwrap_or("unset"), VALUE_BYTES_MAX).into(),
     ))
+}
+
+/// Returns a fairness key that gets a concurrency limit of its own, and that limit.
+fn exception((key, value): (&MapKey, &Value)) -> Option<(String, String)> {
+    Some((format!("key {}", truncate(key.as_str()?, limits::KEY_BYTES_MAX)), limits::text(value.as_u32())))
 }
 
 /// Formats a field's value for the audit log. Returns `None` for messages and bytes, which may be payloads, and for
@@ -140,6 +154,14 @@ mod tests {
 
     fn pairs(found: &BTreeMap<String, String>) -> Vec<(&str, &str)> {
         found.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect()
+    }
+
+    #[test]
+    fn a_concurrency_limit_is_recorded_with_its_values() {
+        use statemachine::concurrency::{Limit, UpdateConcurrencyRequest};
+        let set = Some(Limit { total: Some(0), per_key: None, keys: [("acme".into(), 2)].into() });
+        let request = UpdateConcurrencyRequest { workflow_type: "Sync".into(), set, ..Default::default() };
+        assert_eq!(pairs(&of(&request)), [("key acme", "2"), ("total", "0"), ("workflow_type", "Sync")]);
     }
 
     #[test]

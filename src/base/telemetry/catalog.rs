@@ -88,6 +88,11 @@ pub const ALL: &[Metric] = &[
     // Shards this node leads, tags: namespace, taskqueue, task_type. A queue's backlog is the sum over all nodes.
     gauge("approximate_backlog_count", Unit::Count, "Tasks waiting for a worker."),
     gauge("approximate_backlog_age_seconds", Unit::Seconds, "Age of the oldest task waiting for a worker."),
+    gauge(
+        "everstep_concurrency_places_held",
+        Unit::Count,
+        "Workflows and activities that count against a concurrency limit.",
+    ),
     total(
         "everstep_matching_started_for_nobody",
         "Tasks that were queued again because their poll ended before they were delivered.",

@@ -18,6 +18,8 @@ use rustix::fs::{access, Access};
 use serde_json::json;
 use statemachine::time::SECOND;
 
+pub(super) use self::live::identity;
+
 #[derive(clap::Args)]
 pub(super) struct Args {
     #[command(subcommand)]

@@ -90,7 +90,7 @@ fn a_changed_weight_holds_for_the_backlog_at_once() {
     }
     assert_eq!(take_by_key(&mut bench, 10), [("b".into(), 10)].into());
     let config = TaskQueueConfig { fairness_weight_overrides: [("a".into(), 9.0)].into(), ..Default::default() };
-    bench.core.configure(bench.now, queue("q"), config.into());
+    bench.configure(config);
     assert_eq!(take_by_key(&mut bench, 20), [("a".into(), 18), ("b".into(), 2)].into());
 }
 

@@ -404,7 +404,7 @@ fn a_configured_rate_limit_overrides_the_rate_that_workers_request() {
     let rate =
         |rate: f32| RateLimitConfig { rate_limit: Some(RateLimit { requests_per_second: rate }), ..Default::default() };
     let config = TaskQueueConfig { queue_rate_limit: Some(rate(2.0)), ..Default::default() };
-    bench.core.configure(bench.now, queue("q"), config.into());
+    bench.configure(config);
     for number in 0..10 {
         bench.offer(&format!("{number}"));
     }
@@ -412,10 +412,10 @@ fn a_configured_rate_limit_overrides_the_rate_that_workers_request() {
     bench.pass(1000);
     assert_eq!(bench.dispatched_at_once(), 2);
     let stopped = TaskQueueConfig { queue_rate_limit: Some(rate(0.0)), ..Default::default() };
-    bench.core.configure(bench.now, queue("q"), stopped.into());
+    bench.configure(stopped);
     bench.pass(5000);
     assert_eq!(bench.dispatched_at_once(), 0, "a rate of zero stops the queue");
-    bench.core.configure(bench.now, queue("q"), TaskQueueConfig::default().into());
+    bench.configure(TaskQueueConfig::default());
     assert_eq!(bench.dispatched_at_once(), 6, "without settings nothing limits it");
 }
 
@@ -428,7 +428,7 @@ fn each_fairness_key_has_the_rate_of_its_weight() {
         fairness_weight_overrides: [("gold".to_owned(), 3.0)].into(),
         ..Default::default()
     };
-    bench.core.configure(bench.now, queue("q"), config.into());
+    bench.configure(config);
     for number in 0..10 {
         for key in ["gold", "tin"] {
             let run = format!("{key}-{number}");

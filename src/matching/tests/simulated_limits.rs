@@ -54,6 +54,7 @@ impl World {
         if !is_requested {
             let limit = RateLimitConfig { rate_limit: Some(RateLimit { requests_per_second: rate }), metadata: None };
             let config = TaskQueueConfig { queue_rate_limit: Some(limit), ..Default::default() };
+            let config = statemachine::state::QueueConfig { config: Some(config), ..Default::default() };
             cluster.nodes.iter().for_each(|node| node.configure(vec![(key.clone(), config.clone())]));
         }
         let mut queues = vec![key.clone()];

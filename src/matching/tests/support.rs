@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 
 use proto::everstep::peer::v1::DescribeQueueResponse;
+use proto::temporal::api::taskqueue::v1::TaskQueueConfig;
+use statemachine::state::QueueConfig;
 use statemachine::{op, QueueKey, TaskType};
 
 use crate::backlog::Page;
@@ -114,6 +116,10 @@ impl Bench {
                 _ => return,
             }
         }
+    }
+
+    pub(super) fn configure(&mut self, config: TaskQueueConfig) {
+        self.core.configure(self.now, queue("q"), QueueConfig { config: Some(config), ..Default::default() }.into());
     }
 
     pub(super) fn loaded(&self) -> usize {

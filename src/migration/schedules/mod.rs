@@ -146,7 +146,7 @@ impl Schedule {
     /// Returns whether a workflow runs beside which the overlap policy allows no other.
     pub fn runs_exclusively(&self) -> bool {
         self.policies().overlap_policy() != Policy::AllowAll
-            && !self.state().paused
+            && (!self.state().paused || self.pause.is_some())
             && !self.info().running_workflows.is_empty()
     }
 

@@ -314,6 +314,9 @@ async fn prepare(
             survey.running_activities
         );
     }
+    if !concessions.overlap_schedules {
+        refuse_overlaps(source).await?;
+    }
     survey.add_notes(report);
     standalone::report_unmoved(source, report).await?;
     endpoints::check(migration, report).await?;
@@ -335,6 +338,18 @@ async fn prepare(
     let cut = owner::seal(source, successor, true).await?;
     record(migration, CUT_KEY, cut).await?;
     Ok(Some(cut))
+}
+
+/// Fails if Temporal could break a schedule's overlap policy, because it will not know of the schedule's running workflow.
+async fn refuse_overlaps(source: &crate::Server) -> anyhow::Result<()> {
+    for id in schedules::ids(source).await? {
+        ensure!(
+            !schedules::describe(source, &id).await?.is_some_and(|schedule| schedule.runs_exclusively()),
+            "the schedule {id:?} has a running workflow, and Temporal would start the next one beside it: pause the \
+             schedule until that workflow has closed, or pass --overlap-schedules"
+        );
+    }
+    Ok(())
 }
 
 /// Creates each schedule as a migration has paused it, and then resumes them, which backfills the times of the pause.

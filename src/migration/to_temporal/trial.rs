@@ -85,7 +85,7 @@ pub async fn all(
         let Some(schedule) = schedules::describe(source, &id).await? else { continue };
         if schedule.runs_exclusively() {
             let risk = "Temporal starts the next one beside it, whatever the overlap policy";
-            report.note(format!("the schedule {id:?} has a running workflow, and {risk}; pause it to prevent that"));
+            report.note(format!("the schedule {id:?} has a running workflow, and {risk}; pause it before `finish`"));
         }
         let schedule = schedule.described;
         let is_large =

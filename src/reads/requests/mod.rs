@@ -1,5 +1,6 @@
 //! Reads as messages, so that they can run on whichever node has the rows.
 
+mod concurrency;
 mod deployments;
 mod entities;
 mod lists;
@@ -97,7 +98,7 @@ reads! {
     ListPage, CountMatches, CountStoredBytes, CountTrend, FindStuckRuns,
     GetJob, FindTargets, CountTargets, ResolveTarget, FindUnreachedRun, PlanReset,
     CountOtherRoutings, CountUnregistered, CountShardsWithPinned, FindPinningSchedules, CountRunning, CountBacklogs,
-    GetShard, GetTimeZones, ListQuarantines, GetQuarantines, GetLimitsVersion, CountOverLimits,
+    GetShard, GetTimeZones, ListQuarantines, GetQuarantines, GetLimitsVersion, CountOverLimits, FindHolders,
 }
 
 macro_rules! sums {

@@ -2,15 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use everstep_base::blocking;
 use proto::everstep::time_zones::v1::Op as Database;
-use statemachine::activity::concurrency;
 use statemachine::tables::{self, ReadyKey};
 use statemachine::{time_zones, Kv};
 
 use super::{
-    Backlogs, Cost, CountBacklogs, CountRunning, GetQuarantines, GetShard, GetTimeZones, InTime, LimitedQueue,
-    ListQuarantines, Quarantines, Read, Running, RunningByQueue, Search, ShardState,
+    Backlogs, Cost, CountBacklogs, GetQuarantines, GetShard, GetTimeZones, InTime, ListQuarantines, Quarantines, Read,
+    Search, ShardState,
 };
 use crate::Decided;
 
@@ -62,33 +60,6 @@ impl Read for GetQuarantines {
     fn run(&self, rows: &dyn Kv, _: InTime<'_>) -> Decided<Self::Output> {
         let found = self.subjects.iter().filter_map(|subject| tables::quarantine(rows, subject).transpose());
         Ok(Quarantines { rows: found.collect::<Result<_, _>>()? })
-    }
-}
-
-/// A shard's count and its tasks come from the same view, so a task that is no longer ready is in the count or has ended.
-impl Read for CountRunning {
-    type Output = RunningByQueue;
-
-    fn run(&self, rows: &dyn Kv, _: InTime<'_>) -> Decided<Self::Output> {
-        let count = |queue: &LimitedQueue| {
-            let mut still_ready = Vec::new();
-            for (position, task) in (0..).zip(&queue.dispatched) {
-                still_ready.extend(concurrency::is_ready(rows, task)?.then_some(position));
-            }
-            Ok(Running { tasks: tables::running_tasks(rows, &queue.namespace_id, &queue.name)?, still_ready })
-        };
-        Ok(RunningByQueue { queues: blocking::in_place(|| self.queues.iter().map(count).collect::<Decided<_>>())? })
-    }
-}
-
-impl Search for CountRunning {
-    fn merge(&self, mut one: Self::Output, other: Self::Output) -> Self::Output {
-        one.queues.resize_with(self.queues.len(), Running::default);
-        for (sum, part) in one.queues.iter_mut().zip(other.queues) {
-            sum.tasks = sum.tasks.wrapping_add(part.tasks);
-            sum.still_ready.extend(part.still_ready);
-        }
-        one
     }
 }
 

@@ -46,6 +46,7 @@ fn encode(found: Attention) -> StuckGroups {
     let group = |(reason, Group { count, runs, is_encoded })| {
         let (cause, detail) = match reason {
             Reason::Quarantined => (None, String::new()),
+            Reason::WaitsForParent { queue, lane } => (Some(Cause::LimitedQueue(queue)), lane),
             Reason::TaskFails { workflow_type, pattern } => (Some(Cause::WorkflowType(workflow_type)), pattern),
             Reason::ActivityRetries { activity_type, pattern } => (Some(Cause::ActivityType(activity_type)), pattern),
             Reason::OperationRetries { endpoint, pattern } => (Some(Cause::Endpoint(endpoint)), pattern),
@@ -85,6 +86,7 @@ impl From<StuckGroups> for Attention {
 fn reason(cause: Option<Cause>, detail: String) -> Reason {
     match cause {
         None => Reason::Quarantined,
+        Some(Cause::LimitedQueue(queue)) => Reason::WaitsForParent { queue, lane: detail },
         Some(Cause::WorkflowType(workflow_type)) => Reason::TaskFails { workflow_type, pattern: detail },
         Some(Cause::ActivityType(activity_type)) => Reason::ActivityRetries { activity_type, pattern: detail },
         Some(Cause::Endpoint(endpoint)) => Reason::OperationRetries { endpoint, pattern: detail },

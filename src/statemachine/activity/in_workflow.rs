@@ -28,7 +28,7 @@ impl Owner for Run {
             workflow_type: &row.workflow_type,
             priority: row.priority.as_ref(),
             is_standalone: false,
-            is_paused: row.pause.is_some(),
+            is_paused: row.pause.is_some() || row.awaits_place,
             run_timeout: row.run_timeout,
             run_deadline: row.run_deadline,
         }

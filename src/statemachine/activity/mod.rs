@@ -19,7 +19,7 @@
 //! ready activity has a row in the ready table.
 
 pub mod cancel;
-pub mod concurrency;
+
 pub mod control;
 pub mod deadlines;
 pub mod evolve;

@@ -27,7 +27,7 @@ pub struct Metadata<'o> {
     /// The owner's priority, which supplies the fields that an activity's priority leaves unset.
     pub priority: Option<&'o Priority>,
     pub is_standalone: bool,
-    /// The workflow is paused, so no activity is handed out.
+    /// The workflow is paused or waits for a place, so no activity is handed out.
     pub is_paused: bool,
     /// The run timeout, which caps all activity timeouts; 0 means none.
     pub run_timeout: i64,

@@ -15,7 +15,7 @@ use crate::time::duration;
 use crate::workflow::commands::{missing_attributes, Refused};
 use crate::workflow::run::Extras;
 use crate::workflow::Run;
-use crate::{op, retry_policy, tables, task_queue, Context, Fault};
+use crate::{concurrency, op, retry_policy, tables, task_queue, Context, Fault};
 
 /// An activity that has its event, and is neither ready nor started yet.
 #[derive(Debug)]
@@ -53,7 +53,10 @@ pub fn dispatch(
     eager: Option<&EagerTarget>,
 ) -> Result<Option<op::ActivityTaskStarted>, Fault> {
     let Some(mut activity) = tables::activity(ctx.txn, run.key, event_id)? else { return Ok(None) };
-    let takes_along = is_eager && ctx.limits.eager_activities && run.row.pause.is_none();
+    let takes_along = is_eager
+        && ctx.limits.eager_activities
+        && run.row.pause.is_none()
+        && !concurrency::activity::is_limited(ctx, &run.row.namespace_id, &activity.task_queue)?;
     if takes_along {
         task_queue::route_activity(ctx, run, &mut activity);
     }
@@ -84,7 +87,9 @@ pub fn offer(
 ) {
     task_queue::route_activity(ctx, owner, activity);
     let queue = task_queue::ready_key_of_activity(owner, activity).queue;
-    let must_wait = owner.metadata().is_paused || !owner.is_settled_for(activity.queued_for.as_ref());
+    let is_limited = concurrency::activity::is_limited(ctx, &queue.namespace_id, &activity.task_queue);
+    let must_wait =
+        ctx.defer(is_limited) || owner.metadata().is_paused || !owner.is_settled_for(activity.queued_for.as_ref());
     let held = if must_wait { None } else { ctx.take_reservation(&queue) };
     let Some(held) = held else { return transitions::make_ready(ctx, owner, activity) };
     let poller = held.poller.unwrap_or_default();

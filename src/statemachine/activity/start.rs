@@ -6,7 +6,7 @@ use proto::temporal::api::history::v1::ActivityTaskScheduledEventAttributes;
 use proto::temporal::api::workflowservice::v1::PollActivityTaskQueueResponse;
 
 use super::owner::Owner;
-use super::{cancel, concurrency, options, texts, transitions};
+use super::{cancel, options, texts, transitions};
 use crate::deployment::{route, transition, version, Version};
 use crate::op::{self, answer, TaskRef};
 use crate::reject::Decided;
@@ -14,7 +14,7 @@ use crate::state::Activity;
 use crate::tables::RunKey;
 use crate::time::timestamp;
 use crate::workflow::Run;
-use crate::{checked, tables, task_queue, Context, Fault, Kv, Reject, TaskType};
+use crate::{checked, concurrency, tables, task_queue, Context, Fault, Kv, Reject, TaskType};
 
 pub fn decide(ctx: &mut Context<'_, '_>, op: checked::StartTask<'_>) -> Decided<answer::Kind> {
     let wanted = op.task;
@@ -54,9 +54,7 @@ pub fn hand_out(
             return Err(owner.not_running());
         }
         activity.last_deployment_version = worker;
-        if op.task.counted {
-            concurrency::count(ctx, owner, &mut activity);
-        }
+        concurrency::activity::admit(ctx, owner, &mut activity, op.task)?;
         cancel::note_control_queue(ctx, &mut activity, &poller.control_queue);
         transitions::begin(ctx, owner, &mut activity, &poller.identity, &poller.request_id);
     }

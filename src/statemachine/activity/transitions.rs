@@ -7,10 +7,10 @@
 use proto::temporal::api::enums::v1::RetryState;
 use proto::temporal::api::failure::v1::Failure;
 
+use super::deadlines;
 use super::owner::Owner;
-use super::{concurrency, deadlines};
 use crate::state::Activity;
-use crate::{failure, retry_policy, task_queue, Context, Rule};
+use crate::{concurrency, failure, retry_policy, task_queue, Context, Rule};
 
 pub fn is_started(activity: &Activity) -> bool {
     activity.started_time != 0
@@ -27,7 +27,7 @@ pub fn expires(activity: &Activity) -> i64 {
 /// Ends the current attempt's wait or run: removes its ready and deadline rows, and frees its place under the queue's
 /// concurrency limit.
 pub fn release(ctx: &mut Context<'_, '_>, owner: &impl Owner, activity: &mut Activity) {
-    concurrency::uncount(ctx, owner, activity);
+    concurrency::activity::free(ctx, owner, activity);
     release_rows(ctx, owner, activity);
 }
 

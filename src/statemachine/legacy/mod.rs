@@ -3,4 +3,5 @@
 
 pub mod cron;
 pub mod rejects;
+pub mod running_tasks;
 pub mod schedule_search;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use proto::everstep::migration::v1::{
-    op::Kind, standalone::Kind as Rows, Op, PutRun, RunState, Standalone, StandaloneRef, Wake,
-};
+use proto::everstep::migration::v1::op::Kind;
+use proto::everstep::migration::v1::standalone::Kind as Rows;
+use proto::everstep::migration::v1::{Op, PutRun, RunState, Standalone, StandaloneRef, Wake};
 use proto::temporal::api::enums::v1::PendingActivityState;
 use proto::temporal::api::history::v1::HistoryEvent;
 use proto::temporal::api::workflow::v1::PendingActivityInfo;
@@ -281,7 +281,7 @@ fn comparable(mut copy: Standalone) -> Standalone {
             (row.writes, row.next_stamp, row.removal_due, row.retention) = (0, 0, 0, 0);
             (attempt.stamp, attempt.deadline, attempt.current_retry_interval) = (0, 0, 0);
             (attempt.attempt_scheduled_time, attempt.last_heartbeat_time, attempt.retry_due) = (0, 0, 0);
-            (attempt.counted_in, attempt.queued_for) = Default::default();
+            (attempt.counted_in, attempt.place, attempt.enqueues, attempt.queued_for) = Default::default();
             rows.callbacks.retain(|callback| row.close_time == 0 || callback.ready_time == 0);
             row.callbacks = 0;
         }
@@ -353,9 +353,8 @@ fn a_closed_parent_ends_its_child_after_an_import_unless_that_was_reset_since() 
 #[test]
 fn a_delivered_callback_does_not_stand_for_others_with_its_address() {
     use proto::temporal::api::enums::v1::CallbackState::{Standby, Succeeded};
-    use proto::temporal::api::workflow::v1::callback_info::{
-        trigger::Variant, Trigger, UpdateWorkflowExecutionCompleted,
-    };
+    use proto::temporal::api::workflow::v1::callback_info::trigger::Variant;
+    use proto::temporal::api::workflow::v1::callback_info::{Trigger, UpdateWorkflowExecutionCompleted};
     use proto::temporal::api::workflow::v1::CallbackInfo;
 
     let (mut target, mut put) = after("start callbacks=http://a,http://a");

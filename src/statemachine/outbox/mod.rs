@@ -18,7 +18,8 @@ use bytes::Bytes;
 use proto::weight::Shape;
 use proto::Message;
 
-use crate::op::{answer, op::Kind, AckOutbox, Deliver, Done, Op, Proposal};
+use crate::op::op::Kind;
+use crate::op::{answer, AckOutbox, Deliver, Done, Op, Proposal};
 use crate::reject::{code, Decided, Stop};
 use crate::{child, external, quarantine, schedule, state, tables, Context, Effect, Fault, Format, Reject, Rule};
 
@@ -28,17 +29,22 @@ pub(crate) const CLOCKS_DIFFER_MAX: i64 = 1_000_000_000;
 /// Maximum number of inbox rows that one delivery removes.
 const RECORDS_REPLACED_MAX: usize = 1024;
 
-/// Returns the time at which a proposal is applied: `now`, or the send time of its message if that is later. A backup
-/// restores all shards to the same moment, and must never contain a message's effect without its cause. A send time
-/// more than `CLOCKS_DIFFER_MAX` ahead is ignored, because the source's clock is wrong.
-pub fn not_before_sent(now: i64, format: Format, proposal: &Proposal) -> i64 {
-    match proposal.op.as_ref().and_then(|op| op.kind.as_ref()) {
-        Some(Kind::Deliver(deliver))
-            if format.has(Rule::DeliveryNotBeforeSending) && deliver.sent.saturating_sub(now) <= CLOCKS_DIFFER_MAX =>
-        {
-            now.max(deliver.sent)
+/// Returns the time at which a proposal is applied: `now`, or the time of its cause on another shard if that is later. The
+/// cause is the sending of its message, or the freeing of the place that its task takes. A backup restores all shards to
+/// the same moment, and must never contain an effect without its cause. A time more than `CLOCKS_DIFFER_MAX` ahead is
+/// ignored, because the other shard's clock is wrong.
+pub fn not_before_cause(now: i64, format: Format, proposal: &Proposal) -> i64 {
+    let cause = match proposal.op.as_ref().and_then(|op| op.kind.as_ref()) {
+        Some(Kind::Deliver(deliver)) if format.has(Rule::DeliveryNotBeforeSending) => deliver.sent,
+        Some(Kind::StartTask(start)) if format.has(Rule::KeyConcurrency) => {
+            start.task.as_ref().map_or(now, |task| task.counted_at)
         }
         _ => now,
+    };
+    if cause.saturating_sub(now) <= CLOCKS_DIFFER_MAX {
+        now.max(cause)
+    } else {
+        now
     }
 }
 
@@ -160,7 +166,7 @@ mod tests {
     fn a_message_arrives_no_earlier_than_it_was_sent() {
         let applied_at = |now, sent, format| {
             let op = Op { kind: Some(Kind::Deliver(Deliver { sent, ..Default::default() })) };
-            not_before_sent(now, format, &Proposal { op: Some(op), ..Default::default() })
+            not_before_cause(now, format, &Proposal { op: Some(op), ..Default::default() })
         };
         assert_eq!((applied_at(5, 8, Format::V2), applied_at(8, 5, Format::V2)), (8, 8));
         assert_eq!(applied_at(5, 8, Format::V1), 5, "as version 0.1.0 applies it");

@@ -8,7 +8,6 @@ use proto::everstep::batch::v1 as batch;
 use proto::everstep::nexus::v1 as nexus;
 use proto::everstep::schedule::v1 as schedule;
 use proto::everstep::standalone::v1 as standalone;
-use proto::temporal::api::common::v1::Priority;
 
 use super::subject::{self, Role};
 use super::{impose, refusal_of_call, release, About, Quarantine, Subject, SubjectKind};
@@ -16,6 +15,7 @@ use crate::op::op::Kind;
 use crate::op::{answer, Done, Op, StartTask, TaskRef, UnqueueTask};
 use crate::reject::{code, Decided, Stop};
 use crate::tables::{self, DeadlineKey, DeadlineKind, ReadyKey, RunKey, Shelf, VisibleKey};
+use crate::task_queue::lane_of_run;
 use crate::{callback, paging, Context, Fault, Kv, Reject, Rule};
 
 /// Number of failed sweeps after which sweeps skip a subject. The second sweep finds it quarantined, and deletes it
@@ -214,11 +214,9 @@ fn ready_keys(kv: &dyn Kv, task: &TaskRef) -> Result<Vec<Vec<u8>>, Fault> {
         return Ok(vec![plain.encode()]);
     }
     let key: RunKey = plain.run;
-    let priorities: [Option<Priority>; 2] = [
-        tables::run(kv, key)?.and_then(|run| run.priority),
-        tables::activity(kv, key, task.scheduled_event_id)?.and_then(|activity| activity.priority),
-    ];
-    let lanes = priorities.into_iter().flatten().map(|priority| priority.fairness_key);
+    let of_run = tables::run(kv, key)?.filter(|run| run.priority.is_some() || run.awaits_place);
+    let of_activity = tables::activity(kv, key, task.scheduled_event_id)?.and_then(|activity| activity.priority);
+    let lanes = of_run.as_deref().map(lane_of_run).into_iter().chain(of_activity.map(|priority| priority.fairness_key));
     Ok(lanes.map(|lane| ReadyKey { lane, ..plain.clone() }.encode()).collect())
 }
 

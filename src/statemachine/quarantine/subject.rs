@@ -232,6 +232,7 @@ fn of_kind(kind: &Kind) -> Option<Subject> {
         | Kind::MakePostings(_) => None,
         Kind::AckOutbox(_) | Kind::Release(_) | Kind::Resync(_) | Kind::TimeZones(_) | Kind::CopyLimits(_) => None,
         Kind::Standby(_) | Kind::SealShard(_) | Kind::AssignSlots(_) | Kind::RetireShard(_) => None,
+        Kind::Concurrency(_) => None,
         // The system shard has no subjects.
         Kind::PutSettings(_) | Kind::SetReplicas(_) | Kind::ChangeShards(_) => None,
         Kind::InitCluster(_) | Kind::PutNode(_) | Kind::JoinNode(_) | Kind::RemoveNode(_) | Kind::FinishNode(_) => None,

@@ -8,8 +8,9 @@ use super::{end, find, is_open, list_entry, Execution};
 use crate::activity::owner::Owner;
 use crate::activity::update_options;
 use crate::callback::{is_done, PER_RUN_MAX};
+use crate::migration::activities;
 use crate::migration::check::{self, require};
-use crate::migration::{activities, standalone::incomplete};
+use crate::migration::standalone::incomplete;
 use crate::op::NamespaceMetadata;
 use crate::reject::Decided;
 use crate::state::{self, Activity};
@@ -56,6 +57,8 @@ pub fn put(ctx: &mut Context<'_, '_>, namespace: &NamespaceMetadata, rows: &Acti
         queued: false,
         queued_for: None,
         counted_in: String::new(),
+        place: None,
+        enqueues: 0,
         ..activity.clone()
     };
     put_callbacks(ctx, &mut execution, &rows.callbacks)?;

@@ -20,7 +20,7 @@ use crate::op::{self, NamespaceMetadata};
 use crate::reject::{code, Decided};
 use crate::tables::{self, RunKey};
 use crate::time::{nanos_or_zero, TIMEOUT_MAX};
-use crate::{checked, Context, Fault, Reject, Rule, TaskType};
+use crate::{checked, concurrency, Context, Fault, Reject, Rule, TaskType};
 
 pub fn decide(ctx: &mut Context<'_, '_>, op: checked::StartStandalone<'_>) -> Decided<op::answer::Kind> {
     let checked::StartStandalone { namespace, request, .. } = op;
@@ -57,7 +57,8 @@ fn is_eager(ctx: &Context<'_, '_>, namespace_id: &str, request: &StartActivityEx
         return Ok(false);
     }
     let queue = request.task_queue.as_ref().map_or("", |queue| &queue.name);
-    Ok(ctx.routing(namespace_id, TaskType::Activity, queue)?.for_activity(&request.activity_id, None).is_none())
+    Ok(!concurrency::activity::is_limited(ctx, namespace_id, queue)?
+        && ctx.routing(namespace_id, TaskType::Activity, queue)?.for_activity(&request.activity_id, None).is_none())
 }
 
 /// Returns the task that this request has started eagerly, if that attempt is still running.

@@ -134,6 +134,9 @@ tables! {
     Lineage = 121, Owned, Nowhere, None;
     Settings = 122, Owned, Nowhere, None;
     Overrides = 123, Owned, Nowhere, None;
+    Fence = 124, Owned, Nowhere, None;
+    Holder = 125, Owned, BeforeEnd(26), None;
+    HolderCount = 126, Owned, Nowhere, None;
 }
 
 /// Returns the message type for weighing a row's value, if user input determines how costly the value is to decode.

@@ -23,7 +23,7 @@ fn inbox_key(from_shard: u32) -> KeyWriter {
     KeyWriter::new(SHARD_WIDE, Table::Inbox).raw(&from_shard.to_be_bytes())
 }
 
-fn number(kv: &dyn Kv, key: &[u8]) -> Result<u64, Fault> {
+pub(super) fn number(kv: &dyn Kv, key: &[u8]) -> Result<u64, Fault> {
     let Some(bytes) = kv.get(key)? else { return Ok(0) };
     let bytes = <[u8; 8]>::try_from(bytes.as_slice()).map_err(|_| Fault::corrupt("counter row", "wrong length"))?;
     Ok(u64::from_be_bytes(bytes))

@@ -27,7 +27,7 @@ type Row = (ReadyKey, state::ReadyTask);
 pub struct ReadyKey {
     pub queue: QueueKey,
     pub priority: u8,
-    /// The fairness key, or empty.
+    /// The fairness key, which may be empty, or another name from `concurrency::lane`.
     pub lane: String,
     pub ready_time: i64,
     pub run: RunKey,
@@ -89,6 +89,8 @@ impl ReadyKey {
             task_type: self.queue.task_type as i32,
             scheduled_event_id: self.scheduled_event_id,
             stamp: row.stamp,
+            enqueues: row.enqueues,
+            awaits_place: row.awaits_place,
             attempt: row.attempt,
             workflow_type: row.workflow_type.clone(),
             ready_time: self.ready_time,

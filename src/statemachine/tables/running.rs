@@ -1,4 +1,4 @@
-//! The number of a shard's running activities that count against a task queue's concurrency limit.
+//! The number of a shard's running activities that have started under format 3's concurrency limit.
 //!
 //! The key is `[0xFFFF][RunningTasks][namespace id 16][task queue name]`, and the value is a u64. A count of zero has
 //! no row.

@@ -14,7 +14,7 @@ use crate::reject::Decided;
 use crate::state::{Activity, ReadyTask, WorkflowTask};
 use crate::tables::ReadyKey;
 use crate::workflow::{task, Run};
-use crate::{Context, Effect, QueueKey, TaskType};
+use crate::{concurrency, Context, Effect, QueueKey, Rule, TaskType};
 
 /// Default task priority, on a scale from 1 (dispatched first) to 5 (dispatched last).
 const PRIORITY_DEFAULT: u8 = 3;
@@ -31,6 +31,16 @@ pub fn priority_number(priority: Option<&Priority>) -> u8 {
 /// Returns the fairness key of a priority message.
 fn lane(priority: Option<&Priority>) -> String {
     priority.map(|priority| priority.fairness_key.clone()).unwrap_or_default()
+}
+
+/// Returns the lane of a run's workflow tasks in its normal queue.
+pub(crate) fn lane_of_run(run: &crate::state::Run) -> String {
+    let key = lane(run.priority.as_ref());
+    if run.awaits_place {
+        concurrency::lane::name(&run.workflow_type, &key)
+    } else {
+        key
+    }
 }
 
 /// Returns the priority of an activity. Missing fields come from its workflow.
@@ -53,7 +63,7 @@ pub fn ready_key_of_workflow_task(run: &Run, task: &WorkflowTask) -> ReadyKey {
             name: queue_of_workflow_task(task),
         },
         priority: run.task_priority(),
-        lane: if task.sticky { String::new() } else { lane(run.row.priority.as_ref()) },
+        lane: if task.sticky { String::new() } else { lane_of_run(&run.row) },
         ready_time: task.scheduled_time,
         run: run.key,
         scheduled_event_id: task.scheduled_event_id,
@@ -74,7 +84,8 @@ pub fn queue_workflow_task(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<
     }
     task.queued_for = routed;
     let key = ready_key_of_workflow_task(run, &task);
-    if let Some(held) = ctx.take_reservation(&key.queue) {
+    let held = if run.row.awaits_place { None } else { ctx.take_reservation(&key.queue) };
+    if let Some(held) = held {
         let poller = held.poller.unwrap_or_default();
         let worker = task.queued_for.clone();
         run.row.task = Some(task);
@@ -84,6 +95,7 @@ pub fn queue_workflow_task(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<
         return Ok(());
     }
     task.queued = true;
+    task.enqueues = task.enqueues.wrapping_add(ctx.has(Rule::KeyConcurrency).into());
     run.row.task = Some(task.clone());
     let row = ReadyTask {
         workflow_id: run.row.workflow_id.clone(),
@@ -96,6 +108,8 @@ pub fn queue_workflow_task(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<
         expires: 0,
         workflow_type: run.row.workflow_type.clone(),
         namespace: run.row.namespace.clone(),
+        enqueues: task.enqueues,
+        awaits_place: run.row.awaits_place && !task.sticky,
     };
     put(ctx, key, &row);
     Ok(())
@@ -140,6 +154,7 @@ pub fn queue_activity(ctx: &mut Context<'_, '_>, owner: &impl Owner, activity: &
         return;
     }
     activity.queued = true;
+    activity.enqueues = activity.enqueues.wrapping_add(ctx.has(Rule::KeyConcurrency).into());
     route_activity(ctx, owner, activity);
     let row = ReadyTask {
         workflow_id: metadata.id.into(),
@@ -152,6 +167,8 @@ pub fn queue_activity(ctx: &mut Context<'_, '_>, owner: &impl Owner, activity: &
         expires: 0,
         workflow_type: metadata.workflow_type.into(),
         namespace: metadata.namespace.into(),
+        enqueues: activity.enqueues,
+        awaits_place: false,
     };
     put(ctx, ready_key_of_activity(owner, activity), &row);
 }

@@ -204,6 +204,8 @@ fn project_row(mut row: Row) -> Row {
         close_attempted: false,
         evicted_caches: None,
         first_task_withheld: false,
+        place: None,
+        awaits_place: false,
         cancel_request_id: String::new(),
         last_started_identity: String::new(),
         visible: false,

@@ -140,7 +140,7 @@ impl Harness {
         let same = apply_to(&mut self.replica, proposal).expect("no fault");
         assert_eq!(outcome, same, "replicas answer alike");
         assert_eq!(self.kv, self.replica, "replicas hold the same bytes");
-        super::running_tasks::check(&self.kv);
+        super::places::check(&self.kv);
         self.log.push(proposal.clone());
         for (at, effect) in outcome.effects.iter().enumerate() {
             let lost = self.mode == Mode::Forgetful && (self.proposals ^ at as u64).is_multiple_of(2);
@@ -197,8 +197,7 @@ impl Harness {
         worker: &str,
         deployment: Option<WorkerDeploymentOptions>,
     ) -> Option<Answer> {
-        // Every activity counts as if its queue had a concurrency limit, so that all scripts check the counts.
-        let task = TaskRef { counted: task_type == TaskType::Activity, ..self.ready(task_type, queue)? };
+        let task = super::places::dispatch(self, task_type, queue)?;
         let request_id = format!("poll-{}", self.proposals);
         let poller = Poller { identity: worker.into(), request_id, deployment, ..Default::default() };
         let kind = Kind::StartTask(StartTask { task: Some(task), poller: Some(poller) });

@@ -22,7 +22,7 @@
 
 use std::collections::BTreeMap;
 
-use proto::temporal::api::common::v1::{RetryPolicy, WorkflowExecution, WorkflowType};
+use proto::temporal::api::common::v1::{Priority, RetryPolicy, WorkflowExecution, WorkflowType};
 use proto::temporal::api::enums::v1::WorkflowTaskFailedCause;
 use proto::temporal::api::failure::v1::failure::FailureInfo;
 use proto::temporal::api::failure::v1::{ApplicationFailureInfo, Failure};
@@ -49,6 +49,7 @@ pub struct Script {
     pub(super) harness: Harness,
     workflow_task: Option<TaskRef>,
     activity_task: Option<TaskRef>,
+    pub(super) dispatched: Option<TaskRef>,
     output: String,
     pub(super) last: namespaces::Last,
     /// Proposals that `again` can repeat, by the name given with `call=`.
@@ -98,6 +99,7 @@ pub fn run_in(harness: Harness, text: &str, mut after_line: impl FnMut(&Harness)
         harness,
         workflow_task: None,
         activity_task: None,
+        dispatched: None,
         last: Default::default(),
         calls: BTreeMap::new(),
         output: String::new(),
@@ -168,6 +170,7 @@ impl Script {
             verb if namespaces::step(self, verb, &words) => {}
             verb if schedules::step(self, verb, &words) => {}
             verb if failures::step(self, verb, &words) => {}
+            verb if super::places::step(self, verb, &words) => {}
             verb if batches::step(self, verb, &words) => {}
             verb if standalone::step(self, verb, &words) => {}
             verb if deployments::step(self, verb, &words) => {}
@@ -255,6 +258,9 @@ impl Script {
             workflow_task_timeout: timeout("task-timeout"),
             workflow_start_delay: timeout("delay"),
             cron_schedule: words.get("cron", "").replace('_', " "),
+            priority: words
+                .has("key")
+                .then(|| Priority { fairness_key: words.get("key", "").into(), ..Default::default() }),
             retry_policy: retry,
             workflow_id_reuse_policy: words.get("reuse", "1").parse().expect("a number"),
             workflow_id_conflict_policy: words.get("conflict", "1").parse().expect("a number"),

@@ -47,5 +47,8 @@ fn child_with(parent: &MemoryKv, slot: u16) -> MemoryKv {
     let slots = split::inherit(&mut txn, 2).expect("no fault");
     child.write(txn.into_writes());
     child.rows.retain(|key, _| !split::is_foreign(&slots, key));
+    if !child.rows.keys().any(|key| key[2] == Table::RunningTasks as u8) {
+        super::places::check(&child);
+    }
     child
 }

@@ -53,6 +53,14 @@ pub const PREDEFINED: &[(&str, Type, bool)] = &[
     ("TemporalWorkflowVersioningBehavior", Type::Keyword, false),
 ];
 
+pub const FAIRNESS_KEY: &str = "TemporalFairnessKey";
+pub const PRIORITY_KEY: &str = "TemporalPriorityKey";
+/// Attributes that only list queries know. Temporal 1.31 lacks them, so they are not reported with its own.
+pub const OF_PRIORITY: [(&str, Type); 2] = [(FAIRNESS_KEY, Type::Keyword), (PRIORITY_KEY, Type::Int)];
+
+/// An attribute that only the description of a run has, while the run waits for a place under a concurrency limit.
+pub const WAITS_FOR: &str = "EverstepWaitsFor";
+
 /// Validates attributes that a caller sets, and returns them as they are stored, with their types. [`check_size`]
 /// checks their size.
 pub fn check(

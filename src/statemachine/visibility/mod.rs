@@ -4,14 +4,14 @@
 pub mod attributes;
 pub mod postings;
 
-use proto::temporal::api::common::v1::{WorkflowExecution, WorkflowType};
+use proto::temporal::api::common::v1::{Priority, WorkflowExecution, WorkflowType};
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 
 use crate::deployment::evolve::count_pin;
 use crate::state::{Run as Row, Visible};
 use crate::tables::{List, VisibleKey};
 use crate::time::{duration, timestamp, timestamp_if_set};
-use crate::workflow::Run;
+use crate::workflow::{keywords, Run};
 use crate::{Context, Fault, Rule};
 
 /// Writes a run's visibility row. When the run closes, the row moves from the open to the closed part of the list.
@@ -22,9 +22,25 @@ pub fn write(ctx: &mut Context<'_, '_>, run: &mut Run) -> Result<(), Fault> {
     run.row.visible = true;
     run.row.visible_sort_time = time;
     count_pin(ctx.txn, run);
-    let new = (key(run, closed), Visible { info: Some(info(&run.row)) });
+    let mut info = info(&run.row);
+    if let Some(priority) = run.row.priority.as_ref().filter(|_| ctx.has(Rule::PriorityAttributes)) {
+        add_priority(&mut info, priority);
+    }
+    let new = (key(run, closed), Visible { info: Some(info) });
     change(ctx, old.as_ref(), Some(&new))?;
     Ok(())
+}
+
+/// Adds the keys that a run sets as search attributes.
+fn add_priority(info: &mut WorkflowExecutionInfo, priority: &Priority) {
+    let mut add =
+        |name: &str, value| info.search_attributes.get_or_insert_default().indexed_fields.insert(name.into(), value);
+    if !priority.fairness_key.is_empty() {
+        add(attributes::FAIRNESS_KEY, keywords::keyword_payload(&priority.fairness_key));
+    }
+    if priority.priority_key != 0 {
+        add(attributes::PRIORITY_KEY, keywords::payload("Int", priority.priority_key.to_string()));
+    }
 }
 
 /// Removes a run's visibility row.

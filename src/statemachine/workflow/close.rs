@@ -1,6 +1,6 @@
 //! Steps that all ways of closing a run share.
 
-use proto::temporal::api::enums::v1::WorkflowTaskFailedCause as Cause;
+use proto::temporal::api::enums::v1::{ContinueAsNewInitiator, WorkflowTaskFailedCause as Cause};
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::WorkflowExecutionTerminatedEventAttributes;
 
@@ -8,7 +8,7 @@ use super::run::Extras;
 use super::start::{self, NewRun};
 use super::{buffer, cleanup, retention, task, Run};
 use crate::reject::Decided;
-use crate::{callback, child, schedule, update, Context, Ending, Rule};
+use crate::{callback, child, concurrency, schedule, update, Context, Ending, Rule};
 
 /// Identity in events that the server itself causes.
 pub const SERVER_IDENTITY: &str = "history-service";
@@ -77,6 +77,8 @@ pub fn finish_with_successor(
     new_run_id: String,
     successor: NewRun,
 ) -> Decided<()> {
+    // A cron workflow holds no place between its times.
+    let place = run.row.place.clone().filter(|_| successor.started.initiator() != ContinueAsNewInitiator::CronSchedule);
     cleanup::end_children(ctx, &run)?;
     release_all(ctx, &mut run)?;
     callback::of_update::schedule_ended(ctx, &run)?;
@@ -86,6 +88,7 @@ pub fn finish_with_successor(
     let backoff = crate::time::nanos_or_zero(successor.started.first_workflow_task_backoff.as_ref());
     let mut next = start::create(ctx, new_run_id, successor)?;
     next.row.schedule_action = schedule_action;
+    concurrency::workflow::inherit(ctx, &mut next, place.as_deref())?;
     start::first_task(ctx, &mut next, backoff)?;
     next.finish(ctx)
 }
@@ -97,6 +100,7 @@ fn release_all(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<()> {
         run.row.run_deadline = 0;
     }
     task::disarm_first_task(ctx, run);
+    concurrency::workflow::free(ctx, run)?;
     cleanup::disarm_all(ctx, run)?;
     update::close_all(ctx, run)?;
     buffer::drop_all(ctx, run)?;

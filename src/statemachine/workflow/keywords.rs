@@ -59,7 +59,7 @@ pub(super) fn keyword_list_payload(list: &[String]) -> Payload {
     payload("KeywordList", format!("[{}]", quoted.join(",")))
 }
 
-pub(super) fn payload(kind: &'static str, json: String) -> Payload {
+pub(crate) fn payload(kind: &'static str, json: String) -> Payload {
     let text = |text: &'static str| Bytes::from_static(text.as_bytes());
     Payload {
         metadata: [("encoding".to_owned(), text("json/plain")), ("type".to_owned(), text(kind))].into(),

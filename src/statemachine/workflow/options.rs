@@ -173,6 +173,7 @@ pub fn evolve(run: &mut Run, format: Format, a: &WorkflowExecutionOptionsUpdated
     if !a.unset_versioning_override && a.versioning_override.is_none() {
         return;
     }
+    run.visible_changed |= format.has(Rule::PriorityAttributes) && run.row.priority != a.priority;
     run.row.priority.clone_from(&a.priority);
     let wanted = a.versioning_override.as_ref().filter(|_| !a.unset_versioning_override);
     match format.has(Rule::WorkerDeployments) {

@@ -17,7 +17,7 @@ use super::{buffer, events, evolve, history_limits, retried_calls, task};
 use crate::reject::{code, Decided};
 use crate::tables::{self, RunKey};
 use crate::time::timestamp;
-use crate::{op, state, task_queue, visibility, Context, Effect, Kv, Reject};
+use crate::{concurrency, op, state, task_queue, visibility, Context, Effect, Kv, Reject};
 
 /// Number of recent requests that a run remembers, to give their retries the same answer.
 const RECENT_OPS_MAX: usize = 16;
@@ -292,6 +292,7 @@ impl Run {
             return Err(Reject::new(code::UNAVAILABLE, "the workflow is being imported").into());
         }
         history_limits::enforce(ctx, &mut self)?;
+        concurrency::workflow::wait_if_limited(ctx, &mut self)?;
         task_queue::queue_workflow_task(ctx, &mut self)?;
         let changed = self.new_events().next().is_some() || self.updates_changed;
         self.write_events(ctx)?;

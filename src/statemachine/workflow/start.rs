@@ -22,7 +22,7 @@ use crate::reject::{code, Decided};
 use crate::state::{self, RequestIdInfo};
 use crate::tables::{DeadlineKey, DeadlineKind, RunKey};
 use crate::time::{duration, duration_if_set, nanos_or_zero, timestamp, timestamp_if_set, SECOND, TIMEOUT_MAX};
-use crate::{callback, checked, tables, update, Context, Fault, Reject, Rule, TaskType};
+use crate::{callback, checked, concurrency, tables, update, Context, Fault, Reject, Rule, TaskType};
 
 pub const TASK_TIMEOUT_MAX: i64 = 120 * SECOND;
 
@@ -67,7 +67,10 @@ fn start_new(
     let (mut new, backoff) = from_request(ctx, namespace, request, &run_id)?;
     overrides::check_start(ctx, &namespace.id, &new.started)?;
     let worker = version::of_worker(ctx.format, request.eager_worker_deployment_options.as_ref());
-    let eager = request.request_eager_execution && backoff == 0 && worker == first_version(ctx, &new)?;
+    let eager = request.request_eager_execution
+        && backoff == 0
+        && worker == first_version(ctx, &new)?
+        && !is_limited(ctx, &new)?;
     new.started.eager_execution_accepted = eager;
     let mut run = create(ctx, run_id, new)?;
     run.mark_created_by(&ctx.op_id);
@@ -80,6 +83,11 @@ fn start_new(
     let answer = StartWorkflowAnswer { eager_task, ..started_answer(&run) };
     run.finish(ctx)?;
     Ok(answer::Kind::StartWorkflow(answer))
+}
+
+fn is_limited(ctx: &Context<'_, '_>, NewRun { namespace, started, .. }: &NewRun) -> Result<bool, Fault> {
+    let Some((queue, kind)) = started.task_queue.as_ref().zip(started.workflow_type.as_ref()) else { return Ok(false) };
+    Ok(concurrency::workflow::fence_of_type(ctx, &namespace.id, &queue.name, &kind.name)?.is_some())
 }
 
 /// Returns the version that gets the first task of a run that a client starts.

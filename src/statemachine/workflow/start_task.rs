@@ -7,7 +7,7 @@ use super::{history_limits, task, Run};
 use crate::deployment::{route, version};
 use crate::op::{answer, Done};
 use crate::reject::Decided;
-use crate::{activity, checked, Context, Reject, TaskType};
+use crate::{activity, checked, concurrency, Context, Reject, TaskType};
 
 pub fn decide(ctx: &mut Context<'_, '_>, op: checked::StartTask<'_>) -> Decided<answer::Kind> {
     let wanted = op.task;
@@ -28,6 +28,14 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: checked::StartTask<'_>) -> Decided<
     if run.row.pause.is_some() || worker != route::of_workflow(&*ctx, &run.row)? {
         return Err(Reject::workflow_task_not_found().into());
     }
+    if concurrency::workflow::must_begin_waiting(ctx, &run.row)? {
+        // The limit is newer than the task. The writes stay, and the answer is the one that a repeated op gets.
+        concurrency::workflow::wait_if_limited(ctx, &mut run)?;
+        let reject = if run.is_open() { Reject::workflow_task_not_found() } else { Reject::workflow_completed() };
+        run.finish(ctx)?;
+        return Ok(reject.into());
+    }
+    concurrency::workflow::admit(ctx, &mut run, wanted)?;
     task::start(ctx, &mut run, &poller.request_id, &poller.identity, worker.as_ref())?;
     history_limits::enforce(ctx, &mut run)?;
     if !run.is_open() {

@@ -25,7 +25,7 @@ use crate::page::{Page, Tab};
 use crate::pages::{payloads, quarantine};
 use crate::User;
 
-fn activity_link(namespace: &str, id: &str, run: &str) -> Link {
+pub(super) fn activity_link(namespace: &str, id: &str, run: &str) -> Link {
     Tab::Activities.link(namespace).then(id).then(run)
 }
 

@@ -5,6 +5,7 @@ use axum::Extension;
 use everstep_reads::attention::{Attention, Group, Reason, StuckRun};
 use maud::{html, Markup};
 use serde::Deserialize;
+use statemachine::concurrency::lane;
 use statemachine::TaskType;
 
 use super::error::ErrorPage;
@@ -69,6 +70,10 @@ pub(super) fn reason(namespace: &str, reason: &Reason) -> Markup {
                 "A Nexus operation at " b { (endpoint) } " does not start"
                 @if pattern.is_empty() { ". No attempt has failed: it may only be waiting in a backlog or for a rate limit" }
             }
+            Reason::WaitsForParent { queue, lane } => {
+                "A child waits for the place of its own parent, or of an ancestor, under a concurrency limit of "
+                a href=(task_queue_link(namespace, queue).with("key", lane::fairness_key(lane))) { (queue) }
+            }
             Reason::NoWorker { queue, task_type, version } => {
                 "No worker" @if !version.is_empty() { " of " b { (version) } } " polls " a href=(task_queue_link(namespace, queue)) { (queue) }
                 @if *task_type == TaskType::Activity { " for activities" } @else { " for workflow tasks" }
@@ -97,7 +102,7 @@ fn group(api: &Api, namespace: &str, common: &Reason, group: &Group, listed: usi
         Reason::ActivityRetries { .. } => &[("retry", "Retry now"), ("reset", "Reset"), ("terminate", "Terminate")],
         Reason::OperationRetries { pattern, .. } if pattern.is_empty() => &[],
         Reason::TaskFails { .. } | Reason::OperationRetries { .. } => &[("reset", "Reset"), ("terminate", "Terminate")],
-        Reason::NoWorker { .. } | Reason::Quarantined => &[("terminate", "Terminate")],
+        Reason::NoWorker { .. } | Reason::Quarantined | Reason::WaitsForParent { .. } => &[("terminate", "Terminate")],
     };
     html! {
         section.group id=(key) {
@@ -112,6 +117,7 @@ fn group(api: &Api, namespace: &str, common: &Reason, group: &Group, listed: usi
             }
             (caveat(group))
             @if let Reason::NoWorker { .. } = common { p.soft { "They go on as soon as a worker has a free slot." } }
+            @if let Reason::WaitsForParent { .. } = common { p.soft { "If the parent waits for the child, neither goes on. Raise the limit, or give such children another type or key." } }
             table.list.stacked { tbody { @for run in group.runs.iter().take(listed) {
                 tr id={ "run-" (run.run_id) } {
                     td.id { a href=(workflow_link(namespace, &run.workflow_id, &run.run_id)) { (run.workflow_id) } }

@@ -6,6 +6,7 @@ pub(super) mod attention;
 pub(super) mod batches;
 mod chain;
 pub(super) mod cluster;
+pub(super) mod concurrency;
 pub(super) mod deployments;
 pub(super) mod endpoints;
 pub(super) mod error;

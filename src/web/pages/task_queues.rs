@@ -39,6 +39,7 @@ const KINDS: [(TaskQueueType, &str); 3] = [
 #[serde(default)]
 pub(crate) struct Wanted {
     name: String,
+    key: String,
 }
 
 pub(crate) async fn list(
@@ -86,6 +87,7 @@ pub(crate) async fn list(
 pub(crate) async fn one(
     Extension(api): User,
     Path((namespace, queue)): Path<(String, String)>,
+    Query(wanted): Query<Wanted>,
 ) -> Result<Page, ErrorPage> {
     let query = format!("TaskQueue = {} AND ExecutionStatus = 'Running'", quoted(&queue));
     let mut body = html! {
@@ -105,6 +107,11 @@ pub(crate) async fn one(
             body.0.push_str(&section(name, &described, &versions).0);
         }
     }
+    body.0.push_str(
+        &super::concurrency::section(&api, &namespace, &queue, Some(&*wanted.key).filter(|key| !key.is_empty()))
+            .await
+            .0,
+    );
     Ok(Page::of(&namespace, Tab::TaskQueues, &queue, body).live())
 }
 
@@ -211,10 +218,6 @@ fn section(
         @if let Some(limit) = described.effective_rate_limit { @if limit.rate_limit_source() != RateLimitSource::System {
             p { "At most " (format!("{:.1}", limit.requests_per_second)) " tasks per second." }
         } }
-        @if let Some(limit) = described.config.as_ref().and_then(|config| config.queue_concurrency_limit.as_ref()?.concurrency_limit.as_ref()) {
-            @if limit.concurrent_tasks == 0 { p.note { "Paused: its concurrency limit is 0." } }
-            @else { p { "At most " (format::counted(limit.concurrent_tasks, "task")) " at once." } }
-        }
         @if described.pollers.is_empty() { p.soft { "No worker has polled in the last minutes." } } @else {
             div.scroll tabindex="0" { table {
                 thead { tr { th { "Worker" } th { "Last poll" } th { "Version" } } }

@@ -10,6 +10,7 @@
 
 mod bucket;
 mod checks;
+mod customers;
 mod faults;
 mod load;
 mod machines;

@@ -25,7 +25,7 @@ use crate::world;
 
 pub const NAMESPACE: &str = "default";
 pub const ORDER: &str = "Order";
-const POLL_SECONDS: u64 = 70;
+pub const POLL_SECONDS: u64 = 70;
 pub const CALL_SECONDS: u64 = 10;
 
 pub type Client = WorkflowServiceClient<Channel>;

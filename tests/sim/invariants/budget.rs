@@ -14,8 +14,14 @@ use crate::{require, Checked};
 
 const NAME: &str = "budget";
 
-/// Cost of the shard's own row, which is written after the op and after each waiting task.
-const SHARD_ROW: Cost = Cost { steps: 25, bytes: 45 };
+/// Returns the cost of the shard's own row, which is written after the op has been checked against the budget.
+fn shard_row(writes: &Writes) -> Cost {
+    let rows = writes.iter().filter(|(key, _)| key[2] == tables::Table::ShardTime as u8);
+    Cost {
+        steps: 25,
+        bytes: rows.map(|(key, value)| 3 * (key.len() + value.as_ref().map_or(0, Vec::len)) as u64).sum(),
+    }
+}
 
 /// Checks an entry of a format with a budget, before its rows are written.
 pub fn check(kv: &MemoryKv, proposal: &Proposal, outcome: &Outcome, writes: &Writes) -> Checked {
@@ -25,7 +31,7 @@ pub fn check(kv: &MemoryKv, proposal: &Proposal, outcome: &Outcome, writes: &Wri
     let is_counted = !Cost { steps: writes.len() as u64, bytes: written as u64 }.exceeds(spent);
     require(is_counted, NAME, || format!("{} rows of {written} bytes for {spent:?}: {proposal:?}", writes.len()))?;
 
-    let most = budget.plus(SHARD_ROW);
+    let most = budget.plus(shard_row(writes));
     // Terminating or deleting a quarantined workflow may exceed the budget.
     if !spent.exceeds(most) || quarantine_ended_by(kv, proposal).is_some_and(|row| !row.releasing) {
         return Ok(());

@@ -119,6 +119,7 @@ fn check_shards(world: &World, ledger: &mut Ledger) -> Checked {
         clock::check(at, view, ledger)?;
         formats::check_rows(&world.shards[at])?;
         postings::check(world, at)?;
+        statemachine::testing::places::check(&world.shards[at].kv);
         deadlines_owned::check(view, ledger)?;
         ended_once::check(view, ledger)?;
         for check in OF_SHARDS {

@@ -5,7 +5,7 @@ use statemachine::tables::Table;
 use crate::{Checked, Violation, World};
 
 /// Tables with a shard's own metadata.
-const OWN: [Table; 7] = [
+const OWN: [Table; 8] = [
     Table::ShardTime,
     Table::Inbox,
     Table::NamespaceHere,
@@ -13,6 +13,7 @@ const OWN: [Table; 7] = [
     Table::RefusedEntry,
     Table::TimeZones,
     Table::Overrides,
+    Table::Fence,
 ];
 /// Tables that keep a row of counters, whose key is only the table.
 const COUNTED: [Table; 2] = [Table::Outbox, Table::Quarantine];

@@ -41,7 +41,7 @@ pub fn check(view: &ShardView<'_>) -> Checked {
             let owner = Owner {
                 key: *key,
                 id: &row.workflow_id,
-                is_paused: row.pause.is_some(),
+                is_paused: row.pause.is_some() || row.awaits_place,
                 is_moving,
                 deadline: row.run_deadline,
             };

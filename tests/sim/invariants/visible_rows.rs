@@ -2,9 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use proto::temporal::api::common::v1::SearchAttributes;
 use statemachine::batch::is_running;
 use statemachine::standalone::activity_status;
+use statemachine::state::Run;
 use statemachine::tables::{List, RunKey, VisibleKey};
+use statemachine::visibility::attributes::{FAIRNESS_KEY, PRIORITY_KEY};
+use statemachine::workflow::keywords::keyword_payload;
 
 use crate::view::ShardView;
 use crate::{require, Checked};
@@ -30,7 +34,7 @@ fn of_runs(view: &ShardView<'_>) -> Checked {
                 && key.list == List::Workflows.id(&run.namespace_id)
                 && info.status == run.status
                 && info.task_queue == run.task_queue
-                && info.search_attributes == run.search_attributes
+                && has_attributes_of(run, &info.search_attributes)
                 && info.memo == run.memo
                 && (!closed || info.history_length == run.next_event_id - 1)
         });
@@ -40,6 +44,18 @@ fn of_runs(view: &ShardView<'_>) -> Checked {
     require(once && seen.len() == view.runs.len(), NAME, || {
         format!("{} rows for {} runs", view.visible.len(), view.runs.len())
     })
+}
+
+/// A row that was written in format 4 also has the keys of the run's priority.
+fn has_attributes_of(run: &Run, listed: &Option<SearchAttributes>) -> bool {
+    let (mut with_keys, priority) =
+        (run.search_attributes.clone().unwrap_or_default(), run.priority.clone().unwrap_or_default());
+    let number = listed.as_ref().and_then(|it| it.indexed_fields.get(PRIORITY_KEY));
+    let number = number.filter(|it| it.data == priority.priority_key.to_string()).cloned().unwrap_or_default();
+    with_keys.indexed_fields.extend((priority.priority_key != 0).then(|| (PRIORITY_KEY.into(), number)));
+    let key = Some(&priority.fairness_key).filter(|key| !key.is_empty());
+    with_keys.indexed_fields.extend(key.map(|key| (FAIRNESS_KEY.into(), keyword_payload(key))));
+    [run.search_attributes.clone(), Some(with_keys)].contains(listed)
 }
 
 /// Checks the lists of schedules, batch operations and standalone activities.

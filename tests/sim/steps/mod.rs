@@ -6,6 +6,7 @@ pub mod batches;
 pub mod callbacks;
 pub mod clients;
 pub mod commands;
+mod concurrency;
 pub mod delivery;
 pub mod deployments;
 pub mod failures;
@@ -183,6 +184,7 @@ kinds! {
     SetReplicas 1 Members since ReplicasOnVoters => members::set_replicas,
     PutSettings 1 Members since LiveSettings => settings::put,
     CopyLimits 2 Members since LiveSettings => settings::copy,
+    LimitConcurrency 3 Members since KeyConcurrency => concurrency::limit,
     Split 2 Members since Splits => splits::split_a_copy,
     SealCluster 1 Members since Standby => standby::seal_and_unseal,
     Standby 2 Members since Standby => standby::begin_or_promote,

@@ -3,17 +3,17 @@
 use proto::temporal::api::common::v1::WorkerVersionStamp;
 use proto::temporal::api::enums::v1::{CommandType, VersioningBehavior as Behavior, WorkflowTaskFailedCause as Cause};
 use proto::temporal::api::taskqueue::v1::{StickyExecutionAttributes, TaskQueue};
+use proto::temporal::api::workflowservice::v1::respond_workflow_task_completed_request::Capabilities;
 use proto::temporal::api::workflowservice::v1::{
-    respond_workflow_task_completed_request::Capabilities, RespondWorkflowTaskCompletedRequest,
-    RespondWorkflowTaskFailedRequest,
+    RespondWorkflowTaskCompletedRequest, RespondWorkflowTaskFailedRequest,
 };
-use statemachine::op::{self, answer, op::Kind, Answer, Poller, ReturnTask, StartTask, TaskRef, UnqueueTask};
+use statemachine::op::op::Kind;
+use statemachine::op::{self, answer, Answer, Poller, ReturnTask, StartTask, TaskRef, UnqueueTask};
 use statemachine::tables::{self, RunKey};
 use statemachine::time::{MILLISECOND, SECOND};
 use statemachine::TaskType;
 
-use super::clients;
-use super::commands;
+use super::{clients, commands};
 use crate::invariants::stale_tasks;
 use crate::known_faults::KnownFault;
 use crate::values::Draw;
@@ -45,8 +45,10 @@ pub fn poll_queue(world: &mut World, random: &mut Random, task_type: TaskType) -
     let poller = Poller { identity, request_id, deployment, ..Default::default() };
     let lost = !world.winding_down && random.percent(world.settings.lost_polls);
     let kept = random.percent(5);
-    let answer = world.call(random, shard, Kind::StartTask(StartTask { task: Some(task), poller: Some(poller) }))?;
-    if !kept {
+    let marked = super::concurrency::with_epoch(&world.shards[shard].kv, task_type, task.clone())?;
+    let answer = world.call(random, shard, Kind::StartTask(StartTask { task: Some(marked), poller: Some(poller) }))?;
+    // A task that moves to another lane is announced again.
+    if !kept && world.leaders[shard].tasks(task_type).get(&key) == Some(&task) {
         world.leaders[shard].tasks(task_type).remove(&key);
     }
     let task = match answer.kind {

@@ -76,3 +76,8 @@ fn several_nodes_recover_their_cluster() {
 fn settings_reach_every_shard_during_faults() {
     passes(&["2000001"], "changes of settings");
 }
+
+#[test]
+fn concurrency_limits_hold_during_faults() {
+    passes(&["3000001"], "held places");
+}

@@ -28,7 +28,7 @@ use super::run::{self, Extras};
 use super::{close, retried_calls, task, Run};
 use crate::op::{answer, ResetWorkflowAnswer};
 use crate::reject::{code, Decided, Stop};
-use crate::{callback, checked, state, tables, Context, Reject, Rule};
+use crate::{callback, checked, concurrency, state, tables, Context, Reject, Rule};
 
 /// Identity in the Terminated event of the open run that a reset replaces.
 const IDENTITY: &str = "history-resetter";
@@ -86,6 +86,7 @@ fn reset(
         return Ok(Reject::new(code::UNAVAILABLE, "the reset is under way; repeat the request to continue it").into());
     }
     let run_id = draft.run.row.run_id.clone();
+    let place = current.as_ref().and_then(|current| current.row.place.clone());
     let terminated = current.as_ref().filter(|current| current.is_open()).map(|open| open.key);
     if let Some(open) = current.filter(|current| current.is_open() && current.key != base.key) {
         let open = terminate(ctx, open, &request.reason)?;
@@ -104,7 +105,7 @@ fn reset(
         callback::schedule_left_behind(ctx, old, &run)?;
     }
     let base = run::stored(ctx, key)?;
-    start_run(ctx, run, &base, request)?;
+    start_run(ctx, run, &base, place.as_deref(), request)?;
     Ok(answered(run_id))
 }
 
@@ -158,11 +159,13 @@ fn start_run(
     ctx: &mut Context<'_, '_>,
     mut run: Run,
     base: &Run,
+    freed: Option<&concurrency::HeldPlace>,
     request: &ResetWorkflowExecutionRequest,
 ) -> Decided<()> {
     run.row.reset_request_id.clone_from(&request.request_id);
     fork::copy_signal_ids(ctx, &run, base)?;
     post_reset::all(ctx, &mut run, request)?;
+    concurrency::workflow::inherit_or_wait(ctx, &mut run, freed)?;
     fork::arm(ctx, &mut run)?;
     messages::repeat(ctx, &mut run, base)?;
     task::schedule(ctx, &mut run, 0)?;

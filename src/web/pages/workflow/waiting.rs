@@ -10,6 +10,7 @@ use proto::temporal::api::enums::v1::{
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::{HistoryEvent, WorkflowExecutionStartedEventAttributes};
 use proto::temporal::api::workflow::v1::{PendingActivityInfo, PendingNexusOperationInfo, PendingWorkflowTaskInfo};
+use statemachine::concurrency::{HeldPlace, ACTIVITIES};
 use statemachine::deployment::{version, Version};
 use statemachine::time::{nanos_of_timestamp, timestamp};
 
@@ -17,6 +18,7 @@ use super::steps::{steps, Kind, Outcome};
 use super::{activities, Described, Run};
 use crate::api::Api;
 use crate::format::counted;
+use crate::pages::concurrency::full_limit;
 use crate::pages::parts::{status_name, task_queue_link, time_after, workflow_link};
 use crate::pages::payloads::cause;
 use crate::pages::task_queues::{workers, QueueOfVersion, Workers};
@@ -80,8 +82,9 @@ async fn waits_for(
     }
     let (activities, children) = (activities::by_trouble(described), &described.rest.pending_children);
     for activity in activities.iter().take(NAMED) {
-        sentences
-            .push(pending_activity(api, run, activity, pending.activity_versions.get(&activity.activity_id)).await);
+        sentences.push(
+            pending_activity(api, run, described, activity, pending.activity_versions.get(&activity.activity_id)).await,
+        );
     }
     for child in children.iter().take(NAMED) {
         let link =
@@ -174,6 +177,11 @@ async fn workflow_task(
     task: &PendingWorkflowTaskInfo,
     pending: &Pending,
 ) -> Vec<Sentence> {
+    if let Some(place) = &pending.awaited_place {
+        if let Some(why) = full_limit(api, &run.namespace, place).await {
+            return vec![(html! { "It" (why) }, false)];
+        }
+    }
     let mut sentences = Vec::new();
     if let Some(failure) = &pending.task_failure {
         sentences.push((
@@ -198,7 +206,13 @@ async fn workflow_task(
     sentences
 }
 
-async fn pending_activity(api: &Api, run: &Run, activity: &PendingActivityInfo, version: Option<&Version>) -> Sentence {
+async fn pending_activity(
+    api: &Api,
+    run: &Run,
+    described: &Described,
+    activity: &PendingActivityInfo,
+    version: Option<&Version>,
+) -> Sentence {
     let it = html! { "The activity " b { (activity.activity_type.as_ref().map_or("", |kind| &kind.name)) } " (id " (activity.activity_id) ")" };
     let (sentence, is_trouble) = if activity.paused {
         (html! { (it) " is paused." }, false)
@@ -211,7 +225,21 @@ async fn pending_activity(api: &Api, run: &Run, activity: &PendingActivityInfo, 
         (html! { (it) " is tried again " (time_after("at", Some(next))) " (attempt " (activity.attempt) ")." }, false)
     } else {
         let queue = activity.activity_options.clone().unwrap_or_default().task_queue.unwrap_or_default().name;
-        for_worker(api, run, it, activity.scheduled_time.as_ref(), (&queue, TaskQueueType::Activity, version)).await
+        let mut keys = activity.priority.iter().chain(&described.info.priority).map(|it| it.fairness_key.clone());
+        let key = keys.find(|key| !key.is_empty()).unwrap_or_default();
+        match full_limit(
+            api,
+            &run.namespace,
+            &HeldPlace { task_queue: queue.clone(), workflow_type: ACTIVITIES.into(), key },
+        )
+        .await
+        {
+            Some(why) => (html! { (it) (why) }, false),
+            None => {
+                for_worker(api, run, it, activity.scheduled_time.as_ref(), (&queue, TaskQueueType::Activity, version))
+                    .await
+            }
+        }
     };
     let failure = activity.last_failure.as_ref();
     (

@@ -1,5 +1,6 @@
 //! What happens in a run. The seed's last digit chooses the scenario, and the seed all its details.
 
+mod concurrency;
 mod failover;
 mod growth;
 mod lost_disks;
@@ -10,8 +11,18 @@ mod settings;
 const FIRST_OF_GROWTH: u64 = 1_000_000;
 /// The seeds from this one on change settings.
 const FIRST_OF_SETTINGS: u64 = 2_000_000;
+/// The seeds from this one on have concurrency limits.
+const FIRST_OF_CONCURRENCY: u64 = 3_000_000;
 
 pub async fn of_seed(seed: u64) {
+    if seed >= FIRST_OF_CONCURRENCY {
+        return match seed % 10 {
+            0 => concurrency::restored().await,
+            1..=4 => concurrency::under_faults(&[1, 4]).await,
+            5 | 6 => concurrency::under_faults(&[4, 25]).await,
+            _ => concurrency::during_a_fault().await,
+        };
+    }
     if seed >= FIRST_OF_SETTINGS {
         return settings::under_faults().await;
     }
