@@ -202,10 +202,22 @@ def follow_deployments(desk, page):
     server.press_ctrl_c()
 
 
+def follow_limits(desk, page):
+    heading = "One workflow at a time for each customer"
+    (desk.folder / "syncs.py").write_text(page.find(heading, "python")[0].text)
+    server = desk.start_server("everstep dev --nodes 3")
+    desk.run(*page.take(heading))
+    page.expect(heading, desk.run(f"{sys.executable} syncs.py"))
+    *_, listed = map(desk.run, page.take("Set, show and remove limits"))
+    if listed.count("acme-") != 3 or "zeta" in listed:
+        raise SystemExit(f"FAIL: the list of one key is:\n{listed}")
+    server.press_ctrl_c()
+
+
 def main():
     binary = pathlib.Path(sys.argv[1]).resolve()
     readme = Page("README.md")
-    guide, http_api, deployments = (Page(f"docs/{name}") for name in TUTORIALS)
+    guide, http_api, deployments, limits = (Page(f"docs/{name}") for name in TUTORIALS)
     overviews = [Page(f"docs/{name}") for name in OVERVIEWS]
     compare_code(readme, guide)
     with Desk(binary) as desk, Desk(binary) as other_desk:
@@ -216,7 +228,8 @@ def main():
         follow_overviews(desk, overviews)
         follow_http_api(desk, http_api)
         follow_deployments(other_desk, deployments)
-    pages = [readme, guide, *overviews, http_api, deployments]
+        follow_limits(desk, limits)
+    pages = [readme, guide, *overviews, http_api, deployments, limits]
     not_run = [(page.path, command) for page in pages for command in page.commands() if command not in page.taken]
     for path, command in not_run:
         print(f"FAIL: nothing runs `{command}` of {path}")

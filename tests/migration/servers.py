@@ -88,6 +88,10 @@ class Everstep(Server):
         self.start(*self.command)
         self.await_log("Ready")
 
+    def concurrency(self, line):
+        arguments = [EVERSTEP, "concurrency", *shlex.split(line), "--address", self.address, "--json"]
+        return json.loads(subprocess.check_output(arguments, timeout=PATIENCE))
+
     async def kill_leader(self):
         script = [sys.executable, ROOT / "scripts/everstep_cluster.py", "kill-leader", "--seconds", "30"]
         process = await asyncio.create_subprocess_exec(*script, "--db", self.folder / "db", "--everstep", EVERSTEP)

@@ -27,6 +27,7 @@ def test_a_restored_source_is_read_anew_although_its_history_is_as_long_as_the_c
         commands = Commands(source, target, "n")
         for name in ("open", "closed"):
             source.cli(f"workflow start -n n --type Open --task-queue q --workflow-id {name}")
+        source.concurrency("set -n n -t q --workflow-type Open --per-key 1 --key acme=2")
         charge = "-n n --activity-id charge"
         start = f"activity start {charge} --type Charge --task-queue q --start-to-close-timeout 1h"
         source.cli(start)
@@ -48,6 +49,8 @@ def test_a_restored_source_is_read_anew_although_its_history_is_as_long_as_the_c
         assert "has lost events" in asyncio.run(commands.run("export finish"))["notes"][0]
         assert asyncio.run(commands.run("export verify"))["counts"]["equal_runs"] == 2
         assert "Running" in target.cli(f"activity describe {charge}")
+        (limit,) = target.concurrency("show -n n -t q")["limits"]
+        assert (limit["per_key"], limit["keys"], limit["waiting"]) == (1, {"acme": 2}, 2)
         assert '"signalName": "new"' in target.cli("workflow show -n n --workflow-id open --output json")
         assert "Total: 2" in target.cli("""workflow count -n n --query 'ExecutionStatus = "Running"'""")
 

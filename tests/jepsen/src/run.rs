@@ -130,8 +130,11 @@ fn plan_of(options: &Run, folder: &Path) -> anyhow::Result<cluster::Plan> {
     ensure!(!delays, "slow needs --net proxy: this kernel cannot delay packets");
     let keeps_node_one = spares == 0 && options.nodes > 1;
     ensure!(options.restores.is_none() || keeps_node_one, "--restores needs several nodes, none of which is replaced");
-    let rolls_out = options.workload.contains(&Workload::Rollout);
-    ensure!(options.restores.is_none() || !rolls_out, "--restores does not start the versioned workers of rollout");
+    let has_own_workers = options.workload.iter().any(|it| matches!(it, Workload::Rollout | Workload::Limits));
+    ensure!(
+        options.restores.is_none() || !has_own_workers,
+        "--restores does not start the workers of rollout and limits"
+    );
     let (geography, two_sites) = (options.geography.clone(), kinds.contains(&Kind::Switch));
     check_sites(options, spares)?;
     Ok(cluster::Plan {
@@ -147,7 +150,7 @@ fn plan_of(options: &Run, folder: &Path) -> anyhow::Result<cluster::Plan> {
         small_logs: options.small_logs,
         backup: options.restores.is_some() || options.disaster || two_sites,
         tls: options.tls,
-        drains_versions: rolls_out,
+        drains_versions: options.workload.contains(&Workload::Rollout),
     })
 }
 

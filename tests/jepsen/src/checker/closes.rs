@@ -44,7 +44,7 @@ fn is_close(kind: &str) -> bool {
 fn must_end(run: &Run) -> bool {
     let told = run.events.iter().any(|event| event.kind == "WorkflowExecutionSignaled" && event.text("name") == "done");
     match run.workload.as_str() {
-        "steps" | "timers" | "children" | "chains" | "nexus" => true,
+        "steps" | "timers" | "children" | "chains" | "nexus" | "limits" => true,
         _ => told,
     }
 }

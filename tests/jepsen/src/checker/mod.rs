@@ -14,6 +14,7 @@ mod closes;
 mod dates;
 mod digests;
 pub mod failover;
+mod limits;
 mod lists;
 mod nexus;
 pub mod progress;
@@ -55,6 +56,7 @@ pub fn all(history: &History, outages: &Outages) -> Vec<Checked> {
         schedules::check(history, outages),
         batches::check(history),
         rollout::check(history),
+        limits::check(history),
         nexus::check(history),
         closes::check(history),
         lists::check(history),

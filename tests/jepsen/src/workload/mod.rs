@@ -7,6 +7,7 @@ mod accounts;
 mod batches;
 mod chains;
 mod children;
+pub mod limits;
 pub mod nexus;
 mod register;
 pub mod rollout;
@@ -22,8 +23,10 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use chains::CONTINUED;
 use clap::ValueEnum;
 use parking_lot::Mutex;
+pub use session::{start_request, Session, Tasks};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -31,9 +34,6 @@ use crate::client::{self, Client};
 use crate::cluster::Cluster;
 use crate::history::Recorder;
 use crate::shards::Shards;
-
-pub use chains::CONTINUED;
-pub use session::{start_request, Session, Tasks};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub enum Workload {
@@ -61,6 +61,8 @@ pub enum Workload {
     Nexus,
     /// A roll-out of a worker deployment version, with 1,000 open workflows.
     Rollout,
+    /// Workflows and activities under concurrency limits.
+    Limits,
 }
 
 impl Workload {
@@ -78,6 +80,7 @@ impl Workload {
             Self::Batches => "batches",
             Self::Nexus => nexus::NAME,
             Self::Rollout => "rollout",
+            Self::Limits => limits::NAME,
         }
     }
 
@@ -99,6 +102,7 @@ impl Workload {
             Self::Batches => batches::start(context, clients),
             Self::Nexus => nexus::start(context, clients),
             Self::Rollout => rollout::start(context, clients),
+            Self::Limits => limits::start(context, clients),
         }
     }
 }
