@@ -155,6 +155,10 @@ enum Step<R: Remote> {
         /// Finish an export to Temporal although schedules have running workflows. Their next ones may start beside those.
         #[arg(long)]
         overlap_schedules: bool,
+        /// Shorten an import's pause: take all workers of a process for stopped once one of its workflow workers has. If one
+        /// goes on, its activities run on both sides.
+        #[arg(long)]
+        workers_stop_together: bool,
     },
     /// Compare both sides, run by run.
     Verify(Servers<R>),
@@ -218,11 +222,11 @@ async fn run<R: Remote>(step: Step<R>, direction: Direction) -> anyhow::Result<R
         Step::Check(servers) => servers.migration(direction, COPY_RATE).await?.check().await,
         Step::Copy(servers) => servers.migration(direction, COPY_RATE).await?.copy().await,
         Step::Verify(servers) => servers.migration(direction, COPY_RATE).await?.verify().await,
-        Step::Finish { servers, leave_refused, restart_activities, overlap_schedules } => {
+        Step::Finish { servers, leave_refused, restart_activities, overlap_schedules, workers_stop_together } => {
             servers
                 .migration(direction, FINISH_RATE)
                 .await?
-                .finish(Concessions { leave_refused, restart_activities, overlap_schedules })
+                .finish(Concessions { leave_refused, restart_activities, overlap_schedules, workers_stop_together })
                 .await
         }
         Step::Undo { servers, force: true, confirm } => {

@@ -55,6 +55,8 @@ pub struct Concessions {
     pub restart_activities: bool,
     /// Temporal starts a schedule's next workflow beside one that is running.
     pub overlap_schedules: bool,
+    /// An import does not wait for the other workers of a process whose workflow worker has stopped.
+    pub workers_stop_together: bool,
 }
 
 /// The two servers of a migration.

@@ -4,7 +4,7 @@
 //! listed worker may or may not be there. A query settles that within seconds: a workflow worker that is there takes it,
 //! and polls again. Other workers are known to be gone only when their poll would have ended.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::bail;
@@ -50,14 +50,16 @@ impl Queues {
 pub struct Watch<'s> {
     server: &'s Server,
     began: i64,
-    /// Identities of workers that have not taken a query.
-    gone: BTreeSet<String>,
+    /// The operator's word that workers with the same identity, which is that of their process, have stopped together.
+    stop_together: bool,
+    /// The identities of workflow workers that have not taken a query, each with its task queues.
+    gone: BTreeMap<String, BTreeSet<String>>,
     queried: BTreeSet<String>,
 }
 
 impl<'s> Watch<'s> {
-    pub fn new(server: &'s Server, began: i64) -> Self {
-        Self { server, began, gone: BTreeSet::new(), queried: BTreeSet::new() }
+    pub fn new(server: &'s Server, began: i64, stop_together: bool) -> Self {
+        Self { server, began, stop_together, gone: BTreeMap::new(), queried: BTreeSet::new() }
     }
 
     /// Returns once the queues' workers are known to have been gone since the watch began, and fails if one has polled.
@@ -74,8 +76,8 @@ impl<'s> Watch<'s> {
             .map(|name| async move { Ok::<_, anyhow::Error>((name, is_deserted(server, name).await?)) });
         let answers: Vec<_> = queries.buffer_unordered(runs::CONCURRENCY).try_collect().await?;
         for (kind, name, poller) in &doubtful {
-            if *kind == TaskQueueType::Workflow && !is_versioned(poller) && answers.contains(&(name, true)) {
-                self.gone.insert(poller.identity.clone());
+            if takes_queries(*kind, poller) && answers.contains(&(name, true)) {
+                self.gone.entry(poller.identity.clone()).or_default().insert(name.clone());
             }
         }
         self.queried.extend(to_query.iter().cloned());
@@ -109,13 +111,20 @@ impl<'s> Watch<'s> {
                 if last > self.began {
                     bail!("the worker {:?} still polls the task queue {name:?} at {}", poller.identity, self.server);
                 }
-                if last + POLL_INTERVAL_MAX > asked && !self.gone.contains(&poller.identity) {
+                let is_gone = self.gone.get(&poller.identity).is_some_and(|queues| {
+                    self.stop_together || (takes_queries(kind, &poller) && queues.contains(name))
+                });
+                if last + POLL_INTERVAL_MAX > asked && !is_gone {
                     doubtful.push((kind, name.clone(), poller));
                 }
             }
         }
         Ok(doubtful)
     }
+}
+
+fn takes_queries(kind: TaskQueueType, poller: &PollerInfo) -> bool {
+    kind == TaskQueueType::Workflow && !is_versioned(poller)
 }
 
 #[expect(deprecated, reason = "workers with version sets say so in this field")]
@@ -129,17 +138,15 @@ fn is_versioned(poller: &PollerInfo) -> bool {
 
 /// Returns a present worker of which no query could tell that it has stopped, with its queue.
 pub async fn slow_to_rule_out(server: &Server, queues: &Queues) -> anyhow::Result<Option<(String, String)>> {
-    let mut present = Watch::new(server, i64::MAX).doubtful(queues).await?;
-    for (_, name) in queues.0.iter().filter(|(kind, _)| *kind == TaskQueueType::Workflow) {
-        let of_queue = present
-            .iter()
-            .filter(|(kind, queue, poller)| *kind == TaskQueueType::Workflow && queue == name && !is_versioned(poller));
-        let identities: BTreeSet<_> = of_queue.map(|(.., poller)| poller.identity.clone()).collect();
-        if !identities.is_empty() && run_to_query(server, name).await?.is_some() {
-            present.retain(|(.., poller)| !identities.contains(&poller.identity));
+    let mut asked = BTreeSet::new();
+    for (kind, queue, poller) in Watch::new(server, i64::MAX, false).doubtful(queues).await? {
+        if !takes_queries(kind, &poller)
+            || (asked.insert(queue.clone()) && run_to_query(server, &queue).await?.is_none())
+        {
+            return Ok(Some((poller.identity, queue)));
         }
     }
-    Ok(present.pop().map(|(_, queue, poller)| (poller.identity, queue)))
+    Ok(None)
 }
 
 /// Returns whether a query has found no unversioned worker on a workflow task queue. Fails if a worker has answered it.

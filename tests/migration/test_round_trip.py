@@ -138,7 +138,7 @@ async def move_to_everstep(application, temporal, cluster):
     assert "still" in await commands.run("import finish", code=1)
     await application.order()
     await application.point_at(cluster)
-    await with_kills(commands, cluster, "import finish", within=(5, 7))
+    await with_kills(commands, cluster, "import finish", "--workers-stop-together", within=(5, 7))
     await commands.run("import verify")
 
 

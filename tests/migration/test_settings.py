@@ -74,6 +74,7 @@ async def move_out(temporal, cluster):
     assert "another destination" in json.dumps(await commands.run("export finish", code=1))
     cluster.cli("schedule create -n leaving -s exclusive --interval 3000d --type Open --task-queue q")
     cluster.cli("schedule trigger -n leaving -s exclusive")
+    cluster.cli("schedule toggle -n leaving -s exclusive --pause")
     temporal.cli("operator nexus endpoint delete --name pay")
     cluster.concurrency("set -n leaving -t q --workflow-type Open --per-key 1")
     assert "Temporal has no such limit" in " ".join((await commands.run("export check"))["notes"])

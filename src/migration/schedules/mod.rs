@@ -145,9 +145,7 @@ impl Schedule {
 
     /// Returns whether a workflow runs beside which the overlap policy allows no other.
     pub fn runs_exclusively(&self) -> bool {
-        self.policies().overlap_policy() != Policy::AllowAll
-            && (!self.state().paused || self.pause.is_some())
-            && !self.info().running_workflows.is_empty()
+        self.policies().overlap_policy() != Policy::AllowAll && !self.info().running_workflows.is_empty()
     }
 
     /// Returns the description for an import. A target that sees a buffer goes on after the last action, not after `taken_until`.

@@ -121,8 +121,8 @@ async fn prepare(
 ) -> anyhow::Result<bool> {
     let migration = &copier.migration;
     let (source, target) = (&migration.source, &migration.target);
-    let mut watch =
-        (!migration.source.is_everstep()).then(|| Watch::new(source, copier.quiet_since.unwrap_or_default()));
+    let mut watch = (!migration.source.is_everstep())
+        .then(|| Watch::new(source, copier.quiet_since.unwrap_or_default(), concessions.workers_stop_together));
     let quiet_until = Instant::now() + QUIET_TIME;
     if let Some(watch) = &mut watch {
         rewind::remove_lost(copier, report).await?;

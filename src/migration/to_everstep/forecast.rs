@@ -19,7 +19,7 @@ pub(super) async fn report(source: &Server, found: &Copied, report: &mut Report)
     let slow = if source.is_everstep() { None } else { workers::slow_to_rule_out(source, &found.queues).await? };
     if let Some((worker, queue)) = slow {
         let wait = workers::POLL_INTERVAL_MAX / SECOND;
-        report.note(format!("the pause includes {wait} s to make sure that workers like {worker:?} on the task queue {queue:?} have stopped; stop them that much earlier, and it takes {pause} s"));
+        report.note(format!("the pause includes {wait} s to make sure that workers like {worker:?} on the task queue {queue:?} have stopped; stop them that much earlier, and it takes {pause} s; if their processes also run workflows, see `finish --workers-stop-together`"));
         pause = pause.max(wait) + pass;
     }
     report.count("expected_pause_seconds", pause);

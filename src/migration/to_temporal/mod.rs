@@ -345,8 +345,8 @@ async fn refuse_overlaps(source: &crate::Server) -> anyhow::Result<()> {
     for id in schedules::ids(source).await? {
         ensure!(
             !schedules::describe(source, &id).await?.is_some_and(|schedule| schedule.runs_exclusively()),
-            "the schedule {id:?} has a running workflow, and Temporal would start the next one beside it: pause the \
-             schedule until that workflow has closed, or pass --overlap-schedules"
+            "the schedule {id:?} has a running workflow, and Temporal would start the next one beside it: let that \
+             workflow close, or pass --overlap-schedules; `check` names all such schedules"
         );
     }
     Ok(())

@@ -85,7 +85,18 @@ pub async fn all(
         let Some(schedule) = schedules::describe(source, &id).await? else { continue };
         if schedule.runs_exclusively() {
             let risk = "Temporal starts the next one beside it, whatever the overlap policy";
-            report.note(format!("the schedule {id:?} has a running workflow, and {risk}; pause it before `finish`"));
+            report
+                .note(format!("the schedule {id:?} has a running workflow, and {risk} (`finish --overlap-schedules`)"));
+        }
+        if schedule.state().paused && schedule.info().buffer_size > 0 {
+            report.problem(Problem::new(
+                "schedule",
+                &id,
+                "it is paused, and would move without its waiting actions; let it catch up",
+            ));
+        } else if trial.target.is_none() {
+            // `finish` does this once it has paused the schedule.
+            schedules::report_buffer(source, &id, &schedule, report).await?;
         }
         let schedule = schedule.described;
         let is_large =
