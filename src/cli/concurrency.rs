@@ -1,8 +1,9 @@
 //! `everstep concurrency`: sets and shows a task queue's concurrency limits, through the API of any node.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use anyhow::anyhow;
+use anyhow::{anyhow, ensure};
 use clap::builder::NonEmptyStringValueParser;
 use clap::Subcommand;
 use everstep_base::client::{ApiChannel, ApiConnector, KeyFlag, TlsFlags};
@@ -140,7 +141,11 @@ pub(super) async fn run(Args { command, output }: Args) -> anyhow::Result<()> {
     let (queue, subject, change) = match command {
         Command::Show { key, queue } => return show(&queue.describe(key, false).await?, output),
         Command::Set { subject, values: Values { total, per_key, key }, queue } => {
-            let set = Some(Limit { total, per_key, keys: key.into_iter().collect() });
+            let mut keys = BTreeMap::new();
+            for (key, value) in key {
+                ensure!(keys.insert(key.clone(), value).is_none(), "the key {key:?} is given twice");
+            }
+            let set = Some(Limit { total, per_key, keys });
             (queue, subject, UpdateConcurrencyRequest { set, ..Default::default() })
         }
         Command::Unset { subject, key, queue } => (

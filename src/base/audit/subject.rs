@@ -7,6 +7,7 @@ use std::sync::LazyLock;
 use prost::Name;
 use prost_reflect::{DescriptorPool, DynamicMessage, MapKey, MessageDescriptor, MethodDescriptor, Value};
 use proto::everstep::admin::v1::SettingChange;
+use proto::temporal::api::workflowservice::v1::update_task_queue_config_request::ConcurrencyLimitUpdate;
 use proto::Message;
 use statemachine::concurrency::limits;
 use statemachine::settings::VALUES_MAX;
@@ -53,7 +54,6 @@ const FIELDS: &[&str] = &[
     "total",
     "undo",
     "unset_all",
-    "unset_keys",
     "visibility_query",
     "workflow_id",
     "workflow_type",
@@ -100,6 +100,11 @@ fn collect(message: &DynamicMessage, found: &mut BTreeMap<String, String>) {
             found.extend(value.as_list().unwrap_or_default().iter().take(VALUES_MAX).filter_map(setting));
         } else if field.full_name() == "everstep.concurrency.v1.Limit.keys" {
             found.extend(value.as_map().into_iter().flatten().take(VALUES_MAX).filter_map(exception));
+        } else if field.name() == "update_queue_concurrency_limit" {
+            found.extend(queue_total(value));
+        } else if field.name() == "unset_keys" {
+            let keys = value.as_list().unwrap_or_default().iter().take(VALUES_MAX).filter_map(Value::as_str);
+            found.extend(keys.map(|key| (key_name(key), "unset".into())));
         } else if let Some(kind) = field.name().strip_suffix("_operation") {
             found.insert("operation".into(), kind.into());
         } else if let Some(text) = text(value).filter(|_| FIELDS.contains(&field.name())) {
@@ -120,7 +125,17 @@ fn setting(change: &Value) -> Option<(String, String)> {
 
 /// Returns a fairness key that gets a concurrency limit of its own, and that limit.
 fn exception((key, value): (&MapKey, &Value)) -> Option<(String, String)> {
-    Some((format!("key {}", truncate(key.as_str()?, limits::KEY_BYTES_MAX)), limits::text(value.as_u32())))
+    Some((key_name(key.as_str()?), limits::text(value.as_u32())))
+}
+
+/// Returns the total that Temporal's API sets for a queue's activities.
+fn queue_total(update: &Value) -> Option<(String, String)> {
+    let ConcurrencyLimitUpdate { concurrency_limit, .. } = update.as_message()?.transcode_to().ok()?;
+    Some(("total".into(), concurrency_limit.map_or("unset".into(), |limit| limit.concurrent_tasks.to_string())))
+}
+
+fn key_name(key: &str) -> String {
+    format!("key {}", truncate(key, limits::KEY_BYTES_MAX))
 }
 
 /// Formats a field's value for the audit log. Returns `None` for messages and bytes, which may be payloads, and for

@@ -58,8 +58,14 @@ pub fn run(ctx: &mut Context<'_, '_>, key: &DeadlineKey) -> Decided<()> {
     }
     run.row.run_deadline = 0;
     let chain_over = run.row.execution_deadline != 0 && ctx.now >= run.row.execution_deadline;
-    let next =
-        if chain_over { next_run::Next::Close(RetryState::Timeout) } else { next_run::after_run_timeout(ctx, &run)? };
+    let next = if chain_over {
+        next_run::Next::Close(RetryState::Timeout)
+    } else if run.row.awaits_place && run.row.cancel_requested {
+        // No code has seen the request, and a successor would not get it.
+        next_run::Next::Close(RetryState::CancelRequested)
+    } else {
+        next_run::after_run_timeout(ctx, &run)?
+    };
     close::end_running_task(ctx, &mut run)?;
     let mut successor = None;
     let retry_state = match next {
