@@ -75,11 +75,16 @@ async fn run(context: Arc<Context>) {
         }
     }
     let (session, mut numbers) = (Session::new(&context, NAME, context.nodes[0]), 0_u64..);
-    while context.pause(INTERVAL).await {
-        let missing = BACKLOG.saturating_sub(unfinished(&session).await.unwrap_or(BACKLOG));
+    // Even the shortest run has workflows that wait for each other.
+    let mut missing = 2 * KEYS;
+    loop {
         for number in numbers.by_ref().take(missing as usize) {
             start_one(&session, &format!("{NAME}-{number}-{}", rand::random_range(0..KEYS))).await;
         }
+        if !context.pause(INTERVAL).await {
+            break;
+        }
+        missing = BACKLOG.saturating_sub(unfinished(&session).await.unwrap_or(BACKLOG));
     }
     while unfinished(&session).await != Some(0) {
         sleep(INTERVAL).await;
