@@ -134,7 +134,7 @@ impl Schedule {
         server.version.is_before(Version::BUFFER_SIZE) && !self.info().running_workflows.is_empty()
     }
 
-    fn buffers_one(&self) -> bool {
+    pub fn buffers_one(&self) -> bool {
         self.policies().overlap_policy() == Policy::BufferOne
     }
 

@@ -247,7 +247,9 @@ pub(super) async fn finish(migration: &Arc<Migration>, concessions: Concessions)
     if created.is_finished {
         return Ok(Report::default().conclude(done, ""));
     }
-    report = Report { notes: report.notes, ..Default::default() };
+    // The export finds the other problems again.
+    report.problems.retain(|problem| problem.kind == "schedule");
+    report = Report { problem_count: report.problems.len(), counts: Default::default(), ..report };
     let [from, lately, at] = [created.copied_until, cut - MESSAGE_TIME, cut].map(rfc3339);
     // Temporal tells the parent and the children of a closed run as soon as it has that run. Only the runs that have closed
     // lately must reach them.
@@ -297,12 +299,14 @@ async fn prepare(
     if report.problem_count > 0 && !concessions.leave_refused {
         return Ok(None);
     }
+    // A refusal here leaves the schedules untouched. A workflow can still start until they are paused.
+    refuse_overlaps(source, concessions).await?;
     crate::dropped::report(migration, &Default::default(), &Default::default(), report).await?;
     deployments::register_versions(migration, report).await?;
     owner::seal(source, successor, false).await?;
     for id in schedules::ids(source).await? {
         if let Some(schedule) = schedules::pause(source, &id).await? {
-            schedules::report_buffer(source, &id, &schedule, report).await?;
+            trial::report_waiting_actions(source, &id, &schedule, report).await?;
         }
     }
     sleep(SEALING_TIME).await;
@@ -314,9 +318,7 @@ async fn prepare(
             survey.running_activities
         );
     }
-    if !concessions.overlap_schedules {
-        refuse_overlaps(source).await?;
-    }
+    refuse_overlaps(source, concessions).await?;
     survey.add_notes(report);
     standalone::report_unmoved(source, report).await?;
     endpoints::check(migration, report).await?;
@@ -341,7 +343,10 @@ async fn prepare(
 }
 
 /// Fails if Temporal could break a schedule's overlap policy, because it will not know of the schedule's running workflow.
-async fn refuse_overlaps(source: &crate::Server) -> anyhow::Result<()> {
+async fn refuse_overlaps(source: &crate::Server, concessions: Concessions) -> anyhow::Result<()> {
+    if concessions.overlap_schedules {
+        return Ok(());
+    }
     for id in schedules::ids(source).await? {
         ensure!(
             !schedules::describe(source, &id).await?.is_some_and(|schedule| schedule.runs_exclusively()),

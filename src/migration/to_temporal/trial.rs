@@ -19,7 +19,8 @@ use crate::limits::{self, Excess};
 use crate::progress::Progress;
 use crate::report::Problem;
 use crate::runs::{self, Described};
-use crate::server::Failed;
+use crate::schedules::Schedule;
+use crate::server::{Failed, Server};
 use crate::{events, now, schedules, settings, time_of, Migration, Report};
 
 /// The time from the end of an export until workers poll Temporal.
@@ -88,15 +89,9 @@ pub async fn all(
             report
                 .note(format!("the schedule {id:?} has a running workflow, and {risk} (`finish --overlap-schedules`)"));
         }
-        if schedule.state().paused && schedule.info().buffer_size > 0 {
-            report.problem(Problem::new(
-                "schedule",
-                &id,
-                "it is paused, and would move without its waiting actions; let it catch up",
-            ));
-        } else if trial.target.is_none() {
+        if trial.target.is_none() {
             // `finish` does this once it has paused the schedule.
-            schedules::report_buffer(source, &id, &schedule, report).await?;
+            report_waiting_actions(source, &id, &schedule, report).await?;
         }
         let schedule = schedule.described;
         let is_large =
@@ -111,6 +106,24 @@ pub async fn all(
         reason.into_iter().for_each(|reason| report.problem(Problem::new("schedule", &id, reason)));
     }
     Ok(WORKERS_TIME + (now() - began) / count.max(1) * in_pause * EXPORT_FACTOR)
+}
+
+/// Reports a schedule whose waiting actions a backfill on Temporal would not bring back as they are.
+pub async fn report_waiting_actions(
+    source: &Server,
+    id: &str,
+    schedule: &Schedule,
+    report: &mut Report,
+) -> Result<(), Failed> {
+    let reason = match schedule.info().buffer_size > 0 {
+        true if schedule.state().paused => {
+            "it is paused, and moves without its waiting actions; unpause it, and let it catch up"
+        }
+        true if schedule.buffers_one() => "Temporal can start a skipped time after its waiting action; let it catch up",
+        _ => return schedules::report_buffer(source, id, schedule, report).await,
+    };
+    report.problem(Problem::new("schedule", id, reason));
+    Ok(())
 }
 
 impl Trial {
