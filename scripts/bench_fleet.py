@@ -4,6 +4,7 @@ Figures are medians over the rounds. Ratios are medians of the ratios within eac
 """
 
 import argparse
+import concurrent.futures
 import contextlib
 import html
 import json
@@ -86,6 +87,14 @@ def cell(rounds: Rounds, key: str) -> str:
 def ratio(rounds: Rounds, others: Rounds, key: str) -> str:
     ratios = [one[key] / other[key] for one, other in zip(rounds, others, strict=True) if other[key]]
     return f"{statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})" if ratios else "-"
+
+
+def cpu_side_by_side(server: Server, other: Server, rounds: int) -> str:
+    """Loads two clusters at the same time and rate, so that the machine's changing speed affects both alike."""
+    load = ("hello:40/s", 3, ["-duration", "10s"])
+    with concurrent.futures.ThreadPoolExecutor() as threads:
+        reports = [list(threads.map(lambda it: measure(it, *load), (server, other))) for _ in range(rounds)]
+    return ratio([it[0] for it in reports], [it[1] for it in reports], "server_cpu_ms")
 
 
 def table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:

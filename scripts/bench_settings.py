@@ -6,7 +6,6 @@
 
 import argparse
 import asyncio
-import concurrent.futures
 import json
 import os
 import pathlib
@@ -16,7 +15,7 @@ import subprocess
 import sys
 import time
 
-from bench_fleet import Server, everstep, measure, ratio
+from bench_fleet import Server, cpu_side_by_side, everstep, ratio
 from temporalio.client import Client
 
 # The index cannot answer this, so a count reads every record.
@@ -35,14 +34,7 @@ def live(rounds: int) -> None:
         seconds = [config(changed, "set", "limits.signals", str(20_000 + number)) for number in range(20)]
         print(f"a change reaches all nodes: median {statistics.median(seconds):.3f} s, at most {max(seconds):.3f} s")
         config(changed, "set", "limits.history_events", "100000", "--namespace", "default")
-        # At the same time, so that the machine's changing speed affects both alike.
-        load = ("hello:40/s", 3, ["-duration", "10s"])
-        with concurrent.futures.ThreadPoolExecutor() as threads:
-            reports = [list(threads.map(lambda it: measure(it, *load), (changed, plain))) for _ in range(rounds)]
-        print(
-            "CPU with settings against without:",
-            ratio([it[0] for it in reports], [it[1] for it in reports], "server_cpu_ms"),
-        )
+        print("CPU with settings against without:", cpu_side_by_side(changed, plain, rounds))
 
 
 async def sorted_pages(server: Server, rounds: int) -> None:
