@@ -18,6 +18,7 @@ pub use everstep_effects as effects;
 pub use everstep_matching as matching;
 pub use everstep_migration as migration;
 pub use everstep_node as node;
+pub use everstep_objectstore as objectstore;
 pub use everstep_raft as raft;
 pub use everstep_reads as reads;
 pub use everstep_storage as storage;

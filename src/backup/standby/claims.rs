@@ -10,10 +10,10 @@
 use anyhow::{bail, ensure, Context};
 use bytes::Bytes;
 use everstep_base::boxed;
+use everstep_objectstore::Object;
 use statemachine::time::SECOND;
 
 use crate::objects::{Progress, PROGRESS};
-use crate::storage::Object;
 use crate::{format_time, Storage};
 
 const UNSEALED: &str = "unsealed";

@@ -11,6 +11,7 @@ use anyhow::{bail, ensure, Context};
 use everstep_base::simulation::{self, Safeguard};
 use everstep_cluster::failover::{known_claims, standby_error};
 use everstep_cluster::{ReadOnly, Server, Target, SYSTEM_SHARD};
+use everstep_objectstore::Inconclusive;
 use futures::future::try_join_all;
 use proto::everstep::admin::v1::{PromoteStandbyRequest, PromoteStandbyResponse};
 use statemachine::op::SealShard;
@@ -24,7 +25,6 @@ use super::fence::LEASE;
 use super::follower::{commit, read_progress};
 use super::log_reader::segments_from;
 use crate::objects::{Progress, PROGRESS};
-use crate::storage::Inconclusive;
 use crate::{format_time, Storage};
 
 const READ_TIMEOUT: Duration = Duration::from_secs(5);

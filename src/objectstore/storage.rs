@@ -1,4 +1,4 @@
-//! Backup storage: a local folder or an S3-compatible bucket. Every request has a timeout.
+//! A local folder or an S3-compatible bucket. Every request has a timeout.
 
 use std::fmt;
 use std::future::Future;
@@ -38,22 +38,22 @@ static SIMULATED_BUCKET: OnceLock<Arc<dyn ObjectStore>> = OnceLock::new();
 /// The error of a request that has timed out, or met an overloaded server. It says nothing about what the storage has.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub(super) struct Inconclusive(pub(super) String);
+pub struct Inconclusive(pub String);
 
 pub struct Storage {
     store: Arc<dyn ObjectStore>,
     location: String,
-    /// The backup's local directory; `None` for a bucket.
+    /// The local directory; `None` for a bucket.
     folder: Option<PathBuf>,
     read_bytes: AtomicU64,
     written_bytes: AtomicU64,
 }
 
 /// A listed object. Its name is relative to the listed folder.
-pub(super) struct Object {
-    pub(super) name: String,
-    pub(super) bytes: u64,
-    pub(super) modified: DateTime<Utc>,
+pub struct Object {
+    pub name: String,
+    pub bytes: u64,
+    pub modified: DateTime<Utc>,
 }
 
 enum Location<'l> {
@@ -109,7 +109,7 @@ impl Storage {
         Ok(Self::new(store, location, folder))
     }
 
-    pub(super) fn new(store: Arc<dyn ObjectStore>, location: &str, folder: Option<PathBuf>) -> Self {
+    pub fn new(store: Arc<dyn ObjectStore>, location: &str, folder: Option<PathBuf>) -> Self {
         let (read_bytes, written_bytes) = Default::default();
         Self { store, location: location.into(), folder, read_bytes, written_bytes }
     }
@@ -119,7 +119,7 @@ impl Storage {
         assert!(SIMULATED_BUCKET.set(bucket).is_ok(), "a process has one simulated bucket");
     }
 
-    /// Validates a backup location without creating anything. A folder that does not exist yet is valid.
+    /// Validates a location without creating anything. A folder that does not exist yet is valid.
     pub fn check(location: &str) -> anyhow::Result<()> {
         match Location::parse(location)? {
             Location::Folder(folder) if matches!(folder.try_exists(), Ok(false)) => Ok(()),
@@ -133,12 +133,12 @@ impl Storage {
     }
 
     /// Lists all objects below a folder.
-    pub(super) async fn list(&self, folder: &str) -> anyhow::Result<Vec<Object>> {
+    pub async fn list(&self, folder: &str) -> anyhow::Result<Vec<Object>> {
         self.list_from(folder, "").await
     }
 
     /// Lists the objects below a folder whose names sort after `offset`.
-    pub(super) async fn list_from(&self, folder: &str, offset: &str) -> anyhow::Result<Vec<Object>> {
+    pub async fn list_from(&self, folder: &str, offset: &str) -> anyhow::Result<Vec<Object>> {
         let (prefix, mut objects) = (Path::from(folder), Vec::new());
         let mut listed = match offset {
             "" => self.store.list(Some(&prefix)),
@@ -153,13 +153,13 @@ impl Storage {
     }
 
     /// Lists the names of the folders at the top.
-    pub(super) async fn folders(&self) -> anyhow::Result<Vec<String>> {
+    pub async fn folders(&self) -> anyhow::Result<Vec<String>> {
         let found = self.call("", self.store.list_with_delimiter(None)).await?;
         Ok(found.common_prefixes.iter().filter_map(|path| path.filename().map(str::to_owned)).collect())
     }
 
     /// Reads an object into memory. Returns `None` if it does not exist or is larger than `OBJECT_BYTES_MAX`.
-    pub(super) async fn read(&self, name: &str) -> anyhow::Result<Option<Bytes>> {
+    pub async fn read(&self, name: &str) -> anyhow::Result<Option<Bytes>> {
         let object = async {
             let found = self.store.get(&Path::from(name)).await?;
             match found.meta.size <= OBJECT_BYTES_MAX {
@@ -171,7 +171,7 @@ impl Storage {
     }
 
     /// Reads an object of a known size in parts. A part is `None` if the object does not exist or has another size.
-    pub(super) fn read_parts<'s>(
+    pub fn read_parts<'s>(
         &'s self,
         name: &'s str,
         bytes: u64,
@@ -196,7 +196,7 @@ impl Storage {
         stream::iter((0..bytes.max(1)).step_by(PART_BYTES as usize)).map(read).buffered(PARTS_MAX)
     }
 
-    pub(super) async fn write(&self, name: &str, data: Bytes) -> anyhow::Result<()> {
+    pub async fn write(&self, name: &str, data: Bytes) -> anyhow::Result<()> {
         let bytes = data.len() as u64;
         self.call(name, self.store.put(&Path::from(name), data.into())).await?;
         self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -204,7 +204,7 @@ impl Storage {
     }
 
     /// Writes an object unless it exists. Returns the contents that it has afterwards.
-    pub(super) async fn write_once(&self, name: &str, data: Bytes) -> anyhow::Result<Bytes> {
+    pub async fn write_once(&self, name: &str, data: Bytes) -> anyhow::Result<Bytes> {
         if let Some(found) = self.read(name).await? {
             return Ok(found);
         }
@@ -213,7 +213,7 @@ impl Storage {
     }
 
     /// Writes an object with the condition that it does not exist. Returns false if the storage says that it does.
-    pub(super) async fn create(&self, name: &str, data: Bytes) -> anyhow::Result<bool> {
+    pub async fn create(&self, name: &str, data: Bytes) -> anyhow::Result<bool> {
         let created = async {
             match self.store.put_opts(&Path::from(name), data.into(), PutMode::Create.into()).await {
                 Err(object_store::Error::AlreadyExists { .. }) => Ok(false),
@@ -224,7 +224,7 @@ impl Storage {
     }
 
     /// Returns a location that means the same in every working directory.
-    pub(super) fn absolute_location(&self) -> anyhow::Result<String> {
+    pub fn absolute_location(&self) -> anyhow::Result<String> {
         match &self.folder {
             Some(folder) => Ok(std::path::absolute(folder)?.display().to_string()),
             None => Ok(self.location.clone()),
@@ -232,7 +232,7 @@ impl Storage {
     }
 
     /// Starts uploading an object of a known size. The object becomes visible only when the upload is finished.
-    pub(super) async fn upload<'s>(&'s self, name: &'s str, bytes: u64) -> anyhow::Result<Upload<'s>> {
+    pub async fn upload<'s>(&'s self, name: &'s str, bytes: u64) -> anyhow::Result<Upload<'s>> {
         let mut parts = None;
         if bytes > PART_BYTES {
             let upload = self.call(name, self.store.put_multipart(&Path::from(name))).await?;
@@ -241,14 +241,14 @@ impl Storage {
         Ok(Upload { storage: self, name, parts, whole: Vec::new() })
     }
 
-    pub(super) async fn delete(&self, name: &str) -> anyhow::Result<()> {
+    pub async fn delete(&self, name: &str) -> anyhow::Result<()> {
         let deleted = async { self.store.delete(&Path::from(name)).await.map(|()| None) };
         self.call_to_read(name, deleted).await.map(|_| ())
     }
 
     /// Deletes the temporary files that interrupted uploads have left in a shard's folder. In a bucket, a lifecycle
     /// rule must do this.
-    pub(super) fn delete_unfinished(&self, shard: &str, age: TimeDelta) -> anyhow::Result<()> {
+    pub fn delete_unfinished(&self, shard: &str, age: TimeDelta) -> anyhow::Result<()> {
         let Some(top) = &self.folder else { return Ok(()) };
         blocking::in_place(|| {
             let folders = ["files", "log"].map(|kind| fs_err::read_dir(top.join(shard).join(kind)));
@@ -265,7 +265,7 @@ impl Storage {
     }
 
     /// Removes a local directory after its objects were deleted. Buckets have no directories to remove.
-    pub(super) fn delete_folder(&self, name: &str) -> anyhow::Result<()> {
+    pub fn delete_folder(&self, name: &str) -> anyhow::Result<()> {
         let Some(top) = &self.folder else { return Ok(()) };
         Ok(blocking::in_place(|| fs_err::remove_dir_all(top.join(name)))?)
     }
@@ -324,7 +324,7 @@ fn is_timeout(error: &(dyn std::error::Error + 'static)) -> bool {
 }
 
 /// An object that is being written.
-pub(super) struct Upload<'s> {
+pub struct Upload<'s> {
     storage: &'s Storage,
     name: &'s str,
     /// The multipart upload; `None` for a small object, which is buffered in `whole`.
@@ -333,7 +333,7 @@ pub(super) struct Upload<'s> {
 }
 
 impl Upload<'_> {
-    pub(super) async fn write(&mut self, data: Bytes) -> anyhow::Result<()> {
+    pub async fn write(&mut self, data: Bytes) -> anyhow::Result<()> {
         let Some(parts) = &mut self.parts else {
             self.whole.extend_from_slice(&data);
             return Ok(());
@@ -344,14 +344,14 @@ impl Upload<'_> {
         Ok(())
     }
 
-    pub(super) async fn finish(self) -> anyhow::Result<()> {
+    pub async fn finish(self) -> anyhow::Result<()> {
         match self.parts {
             Some(parts) => self.storage.call(self.name, parts.finish()).await.map(|_| ()),
             None => self.storage.write(self.name, self.whole.into()).await,
         }
     }
 
-    pub(super) async fn abort(self) {
+    pub async fn abort(self) {
         let Some(parts) = self.parts else { return };
         if let Err(error) = self.storage.call(self.name, parts.abort()).await {
             tracing::debug!(%error, "cannot remove the parts of an upload");
