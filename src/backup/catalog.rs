@@ -8,11 +8,13 @@ use std::fmt;
 
 use anyhow::{bail, ensure, Context};
 use everstep_base::boxed;
+use everstep_objectstore::{Damaged, KeyError};
 use futures::{stream, StreamExt, TryStreamExt};
 use statemachine::state::Split;
 
 use super::objects::{
-    file_path, Description, Missing, Progress, ShardObjects, SnapshotName, CLUSTER, FORMAT, PROGRESS, SHARDS_MAX,
+    file_path, Description, Missing, Progress, ShardObjects, SnapshotName, CLUSTER, ENCRYPTED_FORMAT, PROGRESS,
+    SHARDS_MAX,
 };
 use super::ranges::TimeRange;
 use super::Storage;
@@ -64,9 +66,10 @@ impl fmt::Display for Problem {
 impl StoredCluster {
     /// Lists the objects of a cluster, and reads its manifests.
     pub(super) async fn read(storage: &Storage, uuid: &str) -> anyhow::Result<Self> {
-        let text = storage.read(&format!("{uuid}/{CLUSTER}")).await?.unwrap_or_default();
+        let text = storage.read_plain(&format!("{uuid}/{CLUSTER}")).await?.unwrap_or_default();
         let description = serde_json::from_slice::<Description>(&text).ok();
         if let Some(description) = description.filter(|description| description.last_shard() <= SHARDS_MAX) {
+            check_format(storage, uuid, &description)?;
             // `cluster.json` has no checksum, and a shard count that is too low would make a restore skip shards. So
             // trust the count only if no further shard has snapshots.
             if storage.list(&format!("{uuid}/{}/snapshots", description.last_shard() + 1)).await?.is_empty() {
@@ -79,11 +82,10 @@ impl StoredCluster {
     /// Like `read`, but takes the cluster's description from the caller instead of `cluster.json`.
     pub(super) async fn read_as(storage: &Storage, uuid: &str, description: Description) -> anyhow::Result<Self> {
         let last_shard = description.last_shard();
-        let Description { format, cluster_id, data_shards: first_shards, records_gaps, splits } = description;
-        ensure!(format <= FORMAT, "the backup of `{cluster_id}` was made by a newer version of Everstep");
+        let Description { format: _, cluster_id, data_shards: first_shards, records_gaps, splits } = description;
         // Read `progress.json` before listing, because it is written after the objects that it refers to. If it is
         // missing, only the time that idle shards have reached is unknown.
-        let text = storage.read(&format!("{uuid}/{PROGRESS}")).await?.unwrap_or_default();
+        let text = storage.read_plain(&format!("{uuid}/{PROGRESS}")).await?.unwrap_or_default();
         let progress = Progress::decode(&text);
         let mut shards = Vec::new();
         for shard in 0..=last_shard as usize {
@@ -169,6 +171,18 @@ impl StoredCluster {
     }
 }
 
+/// Fails unless this binary can read a cluster's backup, and has keys exactly if the backup is encrypted.
+fn check_format(storage: &Storage, uuid: &str, description: &Description) -> anyhow::Result<()> {
+    let Description { format, cluster_id, .. } = description;
+    ensure!(*format <= ENCRYPTED_FORMAT, "the backup of `{cluster_id}` was made by a newer version of Everstep");
+    let why = match (*format == ENCRYPTED_FORMAT, storage.keys().is_empty()) {
+        (true, true) => "is encrypted, and no key file was given",
+        (false, false) => "is not encrypted, but a key file was given",
+        (true, false) | (false, true) => return Ok(()),
+    };
+    bail!(KeyError(format!("{storage}/{uuid}/{CLUSTER} says that the backup of `{cluster_id}` {why}")))
+}
+
 async fn list_shard(storage: &Storage, folder: &str) -> anyhow::Result<ShardObjects> {
     let mut objects = ShardObjects::default();
     // List in the reverse of the order of writing (manifests before their files), so that a backup in progress does not
@@ -179,9 +193,11 @@ async fn list_shard(storage: &Storage, folder: &str) -> anyhow::Result<ShardObje
         }
     }
     let read = |name: SnapshotName| async move {
-        let object = storage.read(&format!("{folder}/{}", name.path())).await?;
-        // A manifest that is missing here was pruned after the listing.
-        anyhow::Ok(object.map(|object| (name, name.manifest(&object))))
+        match storage.read(&format!("{folder}/{}", name.path())).await {
+            Err(error) if error.is::<Damaged>() => Ok(Some((name, None))),
+            // A manifest that is missing here was pruned after the listing.
+            object => anyhow::Ok(object?.map(|object| (name, name.manifest(&object)))),
+        }
     };
     let names = stream::iter(std::mem::take(&mut objects.snapshots).into_keys());
     let manifests: Vec<_> = names.map(read).buffered(READS_MAX).try_collect().await?;

@@ -1,13 +1,14 @@
 //! Reads backup objects and verifies their hashes and checksums.
 //!
 //! A missing or damaged object is an `Ok` result (`None` or `false`). An `Err` means only that the object cannot be
-//! read at the moment.
+//! read at the moment, or with these keys.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use everstep_base::blocking;
 use everstep_base::rate_limit::Pacer;
+use everstep_objectstore::Damaged;
 use everstep_storage::FileHash;
 use futures::TryStreamExt;
 use proto::everstep::peer::v1::{Entry, SnapshotFile, SnapshotManifest};
@@ -21,7 +22,8 @@ const TRUSTED_FOR: Duration = Duration::from_secs(24 * 3600);
 
 /// Returns a log segment's entries, or `None` if the segment is missing or damaged.
 pub(super) async fn read_segment(storage: &Storage, folder: &str, name: LogName) -> anyhow::Result<Option<Vec<Entry>>> {
-    let Some(object) = storage.read(&format!("{folder}/{}", name.path())).await? else { return Ok(None) };
+    let object = storage.read(&format!("{folder}/{}", name.path())).await;
+    let Some(object) = Damaged::count_as_missing(object)? else { return Ok(None) };
     let entries = blocking::in_place(|| log_segment::read(&object)).ok();
     Ok(entries.filter(|entries| entries.iter().map(|entry| entry.index).eq(name.first..=name.last)))
 }

@@ -15,7 +15,7 @@ use statemachine::time::{MILLISECOND, SECOND};
 
 use super::checks::FileChecks;
 use super::log_copy::LogCopy;
-use super::objects::{Description, Missing, Progress, ShardObjects, CLUSTER, PROGRESS};
+use super::objects::{Description, Missing, Progress, ShardObjects, CLUSTER, ENCRYPTED_FORMAT, PROGRESS};
 use super::source::SourceCluster;
 use super::{Source, Storage, StoredCluster};
 
@@ -236,7 +236,9 @@ impl Copies {
         }));
         logs.iter()
             .for_each(|log| progress[log.shard] = Progress { has_ended: !live.contains(&log.shard), ..log.progress() });
-        self.storage.write(&format!("{}/{PROGRESS}", self.source.uuid), Progress::encode(&progress)?.into()).await?;
+        self.storage
+            .write_plain(&format!("{}/{PROGRESS}", self.source.uuid), Progress::encode(&progress)?.into())
+            .await?;
         for (objects, progress) in self.known().stored.shards.iter_mut().zip(progress) {
             objects.progress = Some(progress);
         }
@@ -285,7 +287,9 @@ impl Copies {
     }
 
     pub(super) async fn describe(&self, description: &Description) -> anyhow::Result<()> {
-        self.storage.write(&format!("{}/{CLUSTER}", self.source.uuid), serde_json::to_vec(description)?.into()).await
+        let format = if self.storage.keys().is_empty() { description.format } else { ENCRYPTED_FORMAT };
+        let text = serde_json::to_vec(&Description { format, ..description.clone() })?;
+        self.storage.write_plain(&format!("{}/{CLUSTER}", self.source.uuid), text.into()).await
     }
 
     pub(super) fn folder(&self, shard: usize) -> String {

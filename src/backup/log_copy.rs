@@ -7,6 +7,7 @@
 
 use anyhow::{bail, Context};
 use everstep_base::blocking;
+use everstep_objectstore::Damaged;
 use proto::everstep::backup::v1::{CopyLogRequest, LogPart};
 use statemachine::split::FIRST_INDEX;
 use tonic::{Code, Streaming};
@@ -139,9 +140,8 @@ impl LogCopy {
         if progress.last != name.last || progress.until <= name.time {
             return Ok(());
         }
-        let Some(data) = copies.storage.read(&format!("{}/{}", copies.folder(self.shard), name.path())).await? else {
-            return Ok(());
-        };
+        let data = copies.storage.read(&format!("{}/{}", copies.folder(self.shard), name.path())).await;
+        let Some(data) = Damaged::count_as_missing(data)? else { return Ok(()) };
         copies.write(self.shard, &LogName { time: progress.until, ..name }.path(), data).await?;
         copies.delete(self.shard, &name.path()).await
     }

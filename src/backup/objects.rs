@@ -21,9 +21,11 @@ use statemachine::state::Split;
 
 pub(super) const CLUSTER: &str = "cluster.json";
 pub(super) const PROGRESS: &str = "progress.json";
-/// Version of the backup format. A binary refuses backups with a higher version than its own. A backup has version 1 until
-/// its cluster splits a shard.
+/// Version of the backup format. A binary refuses the versions that it does not know. A plain backup has version 1
+/// until its cluster splits a shard.
 pub(super) const FORMAT: u32 = 2;
+/// Version of every encrypted backup. A binary without encryption refuses it, instead of deleting its objects as damaged.
+pub(super) const ENCRYPTED_FORMAT: u32 = 3;
 /// Largest data shard count that is accepted in `cluster.json`.
 pub(super) const SHARDS_MAX: u32 = 4096;
 

@@ -63,7 +63,7 @@ pub(super) async fn with_checks(
             }
         }
         if !is_dry {
-            storage.delete_unfinished(&folder, UNUSED_FILES_KEPT)?;
+            storage.raw().delete_unfinished(&folder, UNUSED_FILES_KEPT)?;
         }
     }
     Ok(Pruned { objects, bytes: bytes - cluster.bytes(), left: cluster.ranges() })
@@ -151,7 +151,7 @@ pub async fn delete(storage: &Storage, cluster: &StoredCluster) -> anyhow::Resul
     for object in &objects {
         storage.delete(&format!("{}/{}", cluster.uuid, object.name)).await?;
     }
-    storage.delete_folder(&cluster.uuid)?;
+    storage.raw().delete_folder(&cluster.uuid)?;
     Ok(objects.len())
 }
 

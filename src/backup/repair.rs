@@ -16,6 +16,7 @@ impl Copies {
     /// listing can take minutes.
     pub(super) async fn list_again(&self) -> anyhow::Result<()> {
         let _listing = self.listing.lock().await;
+        self.storage.prepare_writes().await?;
         let (uuid, description) = (&self.source.uuid, self.source.description());
         self.known().unlisted = Some(Vec::new());
         let listed = async {
@@ -58,7 +59,7 @@ impl Copies {
     /// Returns whether `cluster.json`, the backup's oldest object, still exists. If it is gone, the storage may have
     /// lost everything.
     pub(super) async fn is_still_stored(&self) -> anyhow::Result<bool> {
-        Ok(self.storage.read(&format!("{}/{CLUSTER}", self.source.uuid)).await?.is_some())
+        Ok(self.storage.read_plain(&format!("{}/{CLUSTER}", self.source.uuid)).await?.is_some())
     }
 
     /// Verifies the newest snapshot's files, most of which the next snapshot will reuse, and deletes the damaged ones.

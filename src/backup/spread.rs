@@ -13,20 +13,20 @@ use statemachine::tables;
 use tokio::time::Instant;
 
 use super::restore::restore_shard;
-use super::{Storage, StoredCluster};
+use super::{open_existing, Keys, StoredCluster};
 
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(300);
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Returns once this node has all the shards that it should rebuild.
+/// Returns once this node has all the shards that it should rebuild. `keys` are those of the backup.
 #[boxed]
-pub async fn rebuild_own_shards(server: Arc<Server>) {
+pub async fn rebuild_own_shards(server: Arc<Server>, keys: Keys) {
     let mut changed = server.directory.row_versions.watch_cluster();
     while server.directory.cluster().is_none() && changed.changed().await.is_ok() {}
     let Some(source) = server.directory.cluster().and_then(|cluster| cluster.restored_from.clone()) else { return };
     let mut delay = RETRY_DELAY;
-    while let Err(error) = rebuild_missing(&server, &source).await {
+    while let Err(error) = rebuild_missing(&server, &source, &keys).await {
         tracing::warn!(
             error = format!("{error:#}"),
             "cannot rebuild this node's shards from the backup yet; trying again"
@@ -36,14 +36,14 @@ pub async fn rebuild_own_shards(server: Arc<Server>) {
     }
 }
 
-async fn rebuild_missing(server: &Arc<Server>, source: &BackupMoment) -> anyhow::Result<()> {
+async fn rebuild_missing(server: &Arc<Server>, source: &BackupMoment, keys: &Keys) -> anyhow::Result<()> {
     let (groups, node_id) = (&server.groups, server.directory.this_node());
     let mut own = tables::placements(&server.router.read(Target::System, Instant::now() + READ_TIMEOUT).await?)?;
     own.retain(|place| place.from_backup && place.voters == [node_id] && !groups.has_data(place.shard));
     if own.is_empty() {
         return Ok(());
     }
-    let storage = Storage::open_existing(&source.storage)?;
+    let storage = open_existing(&source.storage, keys.clone())?;
     let mut cluster = StoredCluster::read(&storage, &source.uuid).await?;
     for shard in own.into_iter().map(|place| place.shard) {
         ensure!((shard as usize) < cluster.shards.len(), "{storage} has no shard {shard} of {}", source.uuid);

@@ -14,7 +14,7 @@ pub(super) struct Args {
     #[arg(long, short = 'c', value_name = "FILE")]
     config: PathBuf,
     /// Restore the cluster from a backup in this directory or s3://BUCKET/PREFIX. The first node in `join` reads the
-    /// backup with its own credentials.
+    /// backup with its own credentials, and with the keys of its `backup.source_key_files` or `backup.key_files`.
     #[arg(long, value_name = "LOCATION", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     restore: Option<String>,
     /// Point in time to restore to, as in `everstep backup restore --to`.

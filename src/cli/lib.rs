@@ -20,6 +20,7 @@ mod concurrency;
 mod config;
 mod confirm;
 pub mod dev;
+mod encryption;
 mod health;
 mod ignored;
 mod init;
@@ -74,6 +75,8 @@ enum Command {
     Cluster(cluster::Args),
     /// Back up a running cluster to a directory or an S3 bucket, and restore it to a point in time.
     Backup(backup::Args),
+    /// Make keys that encrypt backups, and rotate them.
+    Encryption(encryption::Args),
     /// Keep a second cluster up to date from the continuous backup, and switch to it.
     ///
     /// A standby answers reads and serves the web UI, but gives out no task and fires no timer until it is promoted.
@@ -175,6 +178,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
             Command::Cluster(args) => return cluster::run(args).await,
             Command::Bench(args) => bench::run(*args).await,
             Command::Backup(args) => backup::run(args).await,
+            Command::Encryption(args) => encryption::run(args).await,
             Command::Standby(args) => return standby::run(args).await,
             Command::Import(args) => return Box::pin(migration::import(*args)).await,
             Command::Export(args) => return Box::pin(migration::export(*args)).await,

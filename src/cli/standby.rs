@@ -91,8 +91,9 @@ struct Promote {
 pub(super) async fn run(Args { command, output }: Args) -> anyhow::Result<ExitCode> {
     match command {
         Command::Create(create) => {
-            let storage = Arc::new(Storage::open_existing(&create.stored.location.storage)?);
-            with_progress(storage.clone(), create.run(&storage, output)).await?;
+            let config = Config::load(&create.config)?;
+            let storage = Arc::new(create.stored.location.open_source(&config, true).await?);
+            with_progress(storage.clone(), create.run(&storage, &config, output)).await?;
         }
         Command::Promote(promote) => promote.run(output).await?,
         Command::Status { nodes, max_lag } => {
@@ -113,15 +114,14 @@ pub(super) async fn run(Args { command, output }: Args) -> anyhow::Result<ExitCo
 }
 
 impl Create {
-    async fn run(self, storage: &Storage, output: Output) -> anyhow::Result<()> {
-        let config = Config::load(&self.config)?;
+    async fn run(self, storage: &Storage, config: &Config, output: Output) -> anyhow::Result<()> {
         let options = RestoreOptions {
             cluster: self.stored.cluster.as_deref(),
             standby: true,
             spread: self.spread,
             ..Default::default()
         };
-        let restored = backup::restore(storage, options, &config).await;
+        let restored = backup::restore(storage, options, config).await;
         let restored = restored.with_context(|| format!("cannot create a standby in {}", config.data_dir.display()))?;
         restored.damaged.iter().for_each(|problem| eprintln!("{problem}; it was not needed"));
         let (name, uuid, moment) = (&restored.cluster_id, &restored.uuid, format_time(restored.moment));

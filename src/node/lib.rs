@@ -22,7 +22,7 @@ use std::time::Duration;
 use anyhow::{anyhow, Context};
 use everstep_api::{self as api, ApiParts, Frontend};
 use everstep_auth::LoginProvider;
-use everstep_backup::{self as backup, Source, Storage, Switch};
+use everstep_backup::{self as backup, Source, Storages, Switch};
 use everstep_base::audit::AuditLog;
 use everstep_base::config::{Config, NamespaceSeed};
 use everstep_base::listener::Listener;
@@ -132,7 +132,7 @@ impl Node {
         let to_nexus_servers = config.nexus.callback_url.as_ref().map_or(0, |_| config.nexus.concurrent);
         let files = Files::claim(config.callbacks.concurrent + to_nexus_servers)?;
         let mut certificates = Certificates::read(&config)?;
-        let backup = open_backup(&config)?;
+        let backup = Storages::open(&config.backup)?;
         let traces = traces::Exporter::start(&config.traces, config.node_id)?;
         let listeners = Listeners::bind(&config, files, &certificates).await?;
         let metadata = listeners.metadata(&config)?;
@@ -140,7 +140,7 @@ impl Node {
         certificates.keep_current(&backend.tasks);
         let audit = AuditLog::open(&config.audit, config.node_id)?;
         let phase = watch::Sender::new(Phase::Running);
-        let switch = Switch::new(backend.server.clone(), backup.clone());
+        let switch = Switch::new(backend.server.clone(), backup.own.clone());
         let admin = Arc::new(AdminService::new(backend.server.clone(), audit.clone(), switch));
         let peer_server = PeerServer::start(&backend, listeners.peer, &admin, audit.clone(), phase.subscribe());
 
@@ -167,7 +167,8 @@ impl Node {
         let api =
             tokio::spawn(served.unwrap_or_else(move |error| tasks.fail(format!("the API server ended: {error}"))));
 
-        backend.tasks.spawn("shards from the backup", backup::rebuild_own_shards(backend.server.clone()));
+        let rebuilt = backup::rebuild_own_shards(backend.server.clone(), backup.source_keys.clone());
+        backend.tasks.spawn("shards from the backup", rebuilt);
         let start = bootstrap(&backend.server, &plan)
             .and_then(|()| backend.back_up(&config, backup, certificates.connector.clone()).map(Ok));
         let started = tokio::select! {
@@ -242,12 +243,6 @@ impl Node {
         }
         tracing::info!("stopped");
     }
-}
-
-/// Opens the storage of the continuous backup, if there is one.
-fn open_backup(config: &Config) -> anyhow::Result<Option<Arc<Storage>>> {
-    let storage = config.backup.storage.as_deref().map(Storage::open).transpose();
-    Ok(storage.context("backup.storage")?.map(Arc::new))
 }
 
 /// Warns if `data_shards` differs from the existing cluster's first shard count.
@@ -417,9 +412,9 @@ impl Backend {
 
     /// Starts the background tasks that follow a primary's backup and keep this cluster's own up to date. If a standby was
     /// promoted while this cluster was down, seals the cluster first, so that it acknowledges no write.
-    async fn back_up(&self, config: &Config, storage: Option<Arc<Storage>>, connector: Connector) {
-        self.tasks.spawn("standby", backup::follow(self.server.clone()));
-        let Some(storage) = storage else { return };
+    async fn back_up(&self, config: &Config, storages: Storages, connector: Connector) {
+        self.tasks.spawn("standby", backup::follow(self.server.clone(), storages.source_keys));
+        let Some(storage) = storages.own else { return };
         let fence = backup::Fence { storage: storage.clone(), server: self.server.clone() };
         fence.wait_until_checked().await;
         self.tasks.spawn("fence", fence.watch(config.backup.log_every));

@@ -1,87 +1,41 @@
-//! A local folder or an S3-compatible bucket. Every request has a timeout.
+//! A folder or a bucket whose objects are encrypted if there are keys.
 
 use std::fmt;
-use std::future::Future;
-use std::os::unix::fs::DirBuilderExt;
+use std::ops::Range;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::sync::Arc;
 
-use anyhow::{anyhow, bail, ensure, Context};
+use anyhow::{bail, ensure};
 use bytes::Bytes;
-use chrono::{DateTime, TimeDelta, Utc};
-use everstep_base::blocking;
-use futures::stream::{self, Stream, StreamExt, TryStreamExt};
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
-use object_store::client::{HttpError, HttpErrorKind};
-use object_store::local::LocalFileSystem;
+use everstep_base::{blocking, boxed};
+use futures::stream::{self, BoxStream, StreamExt};
+use futures::TryFutureExt;
 use object_store::path::Path;
-use object_store::prefix::PrefixStore;
-use object_store::{ObjectStore, ObjectStoreExt, PutMode, RetryConfig, WriteMultipart};
+use object_store::ObjectStore;
 
-use super::http::Connector;
+use super::cipher::{self, Cipher, Encryptor, Header, HEADER_BYTES};
+use super::guard::{has_plain_data, Guard};
+use super::key_object::FOLDER;
+use super::keys::{Key, Keys};
+use super::raw::{RawUpload, OBJECT_BYTES_MAX, PARTS_MAX, PART_BYTES};
+use super::{Damaged, KeyError, Object, RawStorage};
 
-/// Size of the parts in which large objects are sent and read.
-const PART_BYTES: u64 = 8 << 20;
-/// Maximum number of an object's parts that are transferred concurrently.
-const PARTS_MAX: usize = 4;
-/// Largest object that is read into memory with a single request.
-const OBJECT_BYTES_MAX: u64 = 128 << 20;
-/// Timeout of one storage request, including its retries. The `http` module gives up sooner on a silent server.
-const CALL_TIMEOUT: Duration = Duration::from_secs(300);
-const RETRIES_MAX: usize = 5;
-const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
+/// Encrypting more than this takes too long for a thread that runs async tasks.
+const INLINE_BYTES_MAX: usize = 1 << 20;
+const NOT_AUTHENTIC: &str = "it was changed, or was written under another name";
+const WRONG_SIZE: &str = "it was cut short or extended";
+const TOO_SHORT: &str = "it ends before the bytes that were asked for";
 
-static SIMULATED_BUCKET: OnceLock<Arc<dyn ObjectStore>> = OnceLock::new();
-
-/// The error of a request that has timed out, or met an overloaded server. It says nothing about what the storage has.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct Inconclusive(pub String);
-
+/// Every call that reaches the objects fails with a [`KeyError`] unless the keys fit the storage. Names, sizes and offsets are
+/// those of the plain contents.
 pub struct Storage {
-    store: Arc<dyn ObjectStore>,
-    location: String,
-    /// The local directory; `None` for a bucket.
-    folder: Option<PathBuf>,
-    read_bytes: AtomicU64,
-    written_bytes: AtomicU64,
-}
-
-/// A listed object. Its name is relative to the listed folder.
-pub struct Object {
-    pub name: String,
-    pub bytes: u64,
-    pub modified: DateTime<Utc>,
-}
-
-enum Location<'l> {
-    Folder(PathBuf),
-    Bucket { name: &'l str, prefix: &'l str },
-}
-
-impl<'l> Location<'l> {
-    fn parse(text: &'l str) -> anyhow::Result<Self> {
-        let folder = match text.split_once("://") {
-            Some(("s3", bucket)) => {
-                let (name, prefix) = bucket.split_once('/').unwrap_or((bucket, ""));
-                ensure!(!name.is_empty(), "s3:// needs the name of a bucket, as in s3://BUCKET/PREFIX");
-                return Ok(Self::Bucket { name, prefix });
-            }
-            Some(("file", folder)) => folder,
-            Some((scheme, _)) => bail!("{scheme}:// is not supported: use a folder, or s3://BUCKET/PREFIX"),
-            None => text,
-        };
-        ensure!(!folder.is_empty(), "the name of the folder is empty");
-        ensure!(!folder.to_lowercase().starts_with("s3:"), "a bucket is written s3://BUCKET/PREFIX");
-        Ok(Self::Folder(everstep_base::config::at_home(folder.into())?))
-    }
+    raw: RawStorage,
+    guard: Guard,
 }
 
 impl fmt::Display for Storage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.location)
+        self.raw.fmt(f)
     }
 }
 
@@ -89,47 +43,72 @@ impl Storage {
     /// Opens a folder or `s3://BUCKET/PREFIX`. A missing folder is created with mode 0700. A bucket's credentials and
     /// endpoint come from the standard `AWS_*` environment variables.
     pub fn open(location: &str) -> anyhow::Result<Self> {
-        if let Location::Folder(folder) = Location::parse(location)? {
-            let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&folder);
-            created.with_context(|| format!("cannot create {}", folder.display()))?;
-        }
-        Self::open_existing(location)
+        RawStorage::open(location).map(Self::without_keys)
     }
 
     /// Like `open`, but fails on a missing folder instead of creating it.
     pub fn open_existing(location: &str) -> anyhow::Result<Self> {
-        let (store, folder): (Arc<dyn ObjectStore>, _) = match Location::parse(location)? {
-            Location::Bucket { name, prefix } => (bucket_store(name, prefix)?, None),
-            Location::Folder(folder) => {
-                ensure!(!matches!(folder.try_exists(), Ok(false)), "there is no folder {}", folder.display());
-                ensure!(fs_err::metadata(&folder)?.is_dir(), "{} is not a folder", folder.display());
-                (Arc::new(LocalFileSystem::new_with_prefix(&folder)?.with_fsync(true)), Some(folder))
-            }
-        };
-        Ok(Self::new(store, location, folder))
+        RawStorage::open_existing(location).map(Self::without_keys)
     }
 
     pub fn new(store: Arc<dyn ObjectStore>, location: &str, folder: Option<PathBuf>) -> Self {
-        let (read_bytes, written_bytes) = Default::default();
-        Self { store, location: location.into(), folder, read_bytes, written_bytes }
+        Self::without_keys(RawStorage::new(store, location, folder))
+    }
+
+    fn without_keys(raw: RawStorage) -> Self {
+        Self { raw, guard: Guard::new(Keys::default(), |_| true) }
+    }
+
+    /// Sets the keys. They are checked at the first use.
+    pub fn with_keys(self, keys: Keys) -> Self {
+        Self { guard: Guard::new(keys, self.guard.is_data), ..self }
+    }
+
+    /// Sets which objects count as data, of which a storage must have none when its encryption begins. By default all do.
+    /// `is_data` gets the names of objects, and of the folders at the top.
+    pub fn with_data_names(self, is_data: fn(&str) -> bool) -> Self {
+        Self { guard: Guard::new(self.guard.keys, is_data), ..self }
     }
 
     /// Makes every `s3://` location of this process lead to `bucket`, for the cluster simulation.
     pub fn simulate_buckets(bucket: Arc<dyn ObjectStore>) {
-        assert!(SIMULATED_BUCKET.set(bucket).is_ok(), "a process has one simulated bucket");
+        RawStorage::simulate_buckets(bucket);
     }
 
     /// Validates a location without creating anything. A folder that does not exist yet is valid.
     pub fn check(location: &str) -> anyhow::Result<()> {
-        match Location::parse(location)? {
-            Location::Folder(folder) if matches!(folder.try_exists(), Ok(false)) => Ok(()),
-            Location::Folder(_) | Location::Bucket { .. } => Self::open_existing(location).map(|_| ()),
-        }
+        RawStorage::check(location)
+    }
+
+    /// Returns the objects as they are stored, for those that must be read and written without a key.
+    pub fn raw(&self) -> &RawStorage {
+        &self.raw
+    }
+
+    pub fn keys(&self) -> &Keys {
+        &self.guard.keys
     }
 
     /// Returns the bytes that were read and written so far.
     pub fn transferred(&self) -> (u64, u64) {
-        (self.read_bytes.load(Ordering::Relaxed), self.written_bytes.load(Ordering::Relaxed))
+        self.raw.transferred()
+    }
+
+    /// Returns a location that means the same in every working directory.
+    pub fn absolute_location(&self) -> anyhow::Result<String> {
+        self.raw.absolute_location()
+    }
+
+    /// Fails unless the keys fit the storage. Once they have, this makes no request.
+    #[boxed]
+    pub async fn check_keys(&self) -> anyhow::Result<()> {
+        self.guard.for_reading(&self.raw).await.map(drop)
+    }
+
+    /// Checks the keys anew, and creates the key object if it is due. Writes do this by themselves every few seconds.
+    #[boxed]
+    pub async fn prepare_writes(&self) -> anyhow::Result<()> {
+        self.guard.check(&self.raw, true).await.map(drop)
     }
 
     /// Lists all objects below a folder.
@@ -138,267 +117,219 @@ impl Storage {
     }
 
     /// Lists the objects below a folder whose names sort after `offset`.
+    #[boxed]
     pub async fn list_from(&self, folder: &str, offset: &str) -> anyhow::Result<Vec<Object>> {
-        let (prefix, mut objects) = (Path::from(folder), Vec::new());
-        let mut listed = match offset {
-            "" => self.store.list(Some(&prefix)),
-            _ => self.store.list_with_offset(Some(&prefix), &Path::from(format!("{folder}/{offset}"))),
-        };
-        while let Some(found) = self.call(folder, listed.try_next()).await? {
-            let Some(parts) = found.location.prefix_match(&prefix) else { continue };
-            let name = parts.map(|part| part.as_ref().to_owned()).collect::<Vec<_>>().join("/");
-            objects.push(Object { name, bytes: found.size, modified: found.last_modified });
+        self.check_keys().await?;
+        let mut objects = self.raw.list_from(folder, offset).await?;
+        if !self.keys().is_empty() {
+            objects.retain(|object| !folder.is_empty() || object.name.split('/').next() != Some(FOLDER));
+            objects.iter_mut().for_each(|object| object.bytes = cipher::plain_bytes(object.stored_bytes));
         }
         Ok(objects)
     }
 
     /// Lists the names of the folders at the top.
     pub async fn folders(&self) -> anyhow::Result<Vec<String>> {
-        let found = self.call("", self.store.list_with_delimiter(None)).await?;
-        Ok(found.common_prefixes.iter().filter_map(|path| path.filename().map(str::to_owned)).collect())
+        self.folders_in("").await
     }
 
-    /// Reads an object into memory. Returns `None` if it does not exist or is larger than `OBJECT_BYTES_MAX`.
+    /// Lists the names of the folders directly below a folder, in their order.
+    #[boxed]
+    pub async fn folders_in(&self, folder: &str) -> anyhow::Result<Vec<String>> {
+        self.check_keys().await?;
+        let (mut folders, _) = self.raw.entries(folder).await?;
+        folders.retain(|name| !folder.is_empty() || name != FOLDER);
+        folders.sort();
+        Ok(folders)
+    }
+
+    /// Reads an object into memory. Returns `None` if it does not exist or is larger than 128 MiB. An encrypted object that
+    /// is not authentic is [`Damaged`].
+    #[boxed]
     pub async fn read(&self, name: &str) -> anyhow::Result<Option<Bytes>> {
-        let object = async {
-            let found = self.store.get(&Path::from(name)).await?;
-            match found.meta.size <= OBJECT_BYTES_MAX {
-                true => found.bytes().await.map(Some),
-                false => Ok(None),
-            }
-        };
-        self.call_to_read(name, object).await
+        self.check_keys().await?;
+        let bytes_max = if self.keys().is_empty() { OBJECT_BYTES_MAX } else { cipher::stored_bytes(OBJECT_BYTES_MAX) };
+        let Some(stored) = self.raw.read_at_most(name, bytes_max).await? else { return Ok(None) };
+        let Some(cipher) = self.cipher_of(name, &stored, stored.len() as u64).await? else { return Ok(Some(stored)) };
+        self.decrypt(name, &cipher, &(0..cipher.plain_bytes), &stored[HEADER_BYTES as usize..]).map(Some)
     }
 
-    /// Reads an object of a known size in parts. A part is `None` if the object does not exist or has another size.
-    pub fn read_parts<'s>(
-        &'s self,
-        name: &'s str,
-        bytes: u64,
-    ) -> impl Stream<Item = anyhow::Result<Option<Bytes>>> + Send + 's {
-        let read = move |start: u64| {
-            let part = async move {
-                // Some S3-compatible servers mishandle range requests, so small objects are read without a range.
-                let range = (bytes > PART_BYTES).then(|| (start..bytes.min(start + PART_BYTES)).into());
-                let options = object_store::GetOptions { range, ..Default::default() };
-                let path = Path::from(name);
-                if start == 0 && options.range.is_some() && self.store.head(&path).await?.size != bytes {
-                    return Ok(None);
-                }
-                let found = self.store.get_opts(&path, options).await?;
-                match found.meta.size == bytes {
-                    true => found.bytes().await.map(Some),
-                    false => Ok(None),
-                }
-            };
-            self.call_to_read(name, part)
-        };
-        stream::iter((0..bytes.max(1)).step_by(PART_BYTES as usize)).map(read).buffered(PARTS_MAX)
-    }
-
-    pub async fn write(&self, name: &str, data: Bytes) -> anyhow::Result<()> {
-        let bytes = data.len() as u64;
-        self.call(name, self.store.put(&Path::from(name), data.into())).await?;
-        self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
-        Ok(())
-    }
-
-    /// Writes an object unless it exists. Returns the contents that it has afterwards.
-    pub async fn write_once(&self, name: &str, data: Bytes) -> anyhow::Result<Bytes> {
-        if let Some(found) = self.read(name).await? {
-            return Ok(found);
+    /// Reads a range of an object, with two requests if it is encrypted and one otherwise. Returns `None` if the object does
+    /// not exist. An object that ends before the range does is [`Damaged`].
+    #[boxed]
+    pub async fn read_range(&self, name: &str, range: Range<u64>) -> anyhow::Result<Option<Bytes>> {
+        let bytes = range.end.checked_sub(range.start).filter(|bytes| *bytes <= OBJECT_BYTES_MAX);
+        let Some(bytes) = bytes else { bail!("cannot read the range {range:?} of {}", self.raw.path_of(name)) };
+        self.check_keys().await?;
+        if self.keys().is_empty() {
+            // A request needs at least one byte.
+            let asked = if bytes == 0 { 0..1 } else { range.clone() };
+            let Some(piece) = self.raw.read_piece(name, asked).await? else { return Ok(None) };
+            let is_complete = range.end <= piece.object_bytes && piece.data.len() as u64 >= bytes;
+            ensure!(is_complete, self.damaged(name, TOO_SHORT));
+            return Ok(Some(piece.data.slice(..bytes as usize)));
         }
-        self.create(name, data).await?;
-        self.read(name).await?.with_context(|| format!("{self}/{name} was written, but is not there"))
+        let Some(cipher) = self.read_header(name).await? else { return Ok(None) };
+        ensure!(range.end <= cipher.plain_bytes, self.damaged(name, TOO_SHORT));
+        self.read_chunks(name, &cipher, range).await
+    }
+
+    /// Reads an object of a known size in parts. A part is `None` if the object does not exist, has another size or is
+    /// damaged.
+    pub fn read_parts<'s>(&'s self, name: &'s str, bytes: u64) -> BoxStream<'s, anyhow::Result<Option<Bytes>>> {
+        let parts = async move {
+            self.check_keys().await?;
+            if self.keys().is_empty() {
+                return Ok(self.raw.read_parts(name, bytes).boxed());
+            }
+            // Some S3-compatible servers mishandle range requests, so small objects are read without a range.
+            if bytes <= PART_BYTES {
+                let whole = self.read(name).await?.filter(|data| data.len() as u64 == bytes);
+                return Ok(stream::iter([Ok(whole)]).boxed());
+            }
+            let Some(cipher) = self.read_header(name).await?.filter(|cipher| cipher.plain_bytes == bytes) else {
+                return Ok(stream::iter([Ok(None)]).boxed());
+            };
+            let cipher = Arc::new(cipher);
+            let read = move |start: u64| {
+                let cipher = cipher.clone();
+                async move { self.read_chunks(name, &cipher, start..bytes.min(start + PART_BYTES)).await }
+            };
+            anyhow::Ok(stream::iter((0..bytes).step_by(PART_BYTES as usize)).map(read).buffered(PARTS_MAX).boxed())
+        };
+        parts.try_flatten_stream().map(Damaged::count_as_missing).boxed()
+    }
+
+    /// Reads an object that `write_plain` has written.
+    #[boxed]
+    pub async fn read_plain(&self, name: &str) -> anyhow::Result<Option<Bytes>> {
+        self.check_keys().await?;
+        self.raw.read(name).await
+    }
+
+    #[boxed]
+    pub async fn write(&self, name: &str, data: Bytes) -> anyhow::Result<()> {
+        self.raw.write(name, self.encrypt(name, data).await?).await
     }
 
     /// Writes an object with the condition that it does not exist. Returns false if the storage says that it does.
+    #[boxed]
     pub async fn create(&self, name: &str, data: Bytes) -> anyhow::Result<bool> {
-        let created = async {
-            match self.store.put_opts(&Path::from(name), data.into(), PutMode::Create.into()).await {
-                Err(object_store::Error::AlreadyExists { .. }) => Ok(false),
-                written => written.map(|_| true),
-            }
-        };
-        self.call(name, created).await
+        self.raw.create(name, self.encrypt(name, data).await?).await
     }
 
-    /// Returns a location that means the same in every working directory.
-    pub fn absolute_location(&self) -> anyhow::Result<String> {
-        match &self.folder {
-            Some(folder) => Ok(std::path::absolute(folder)?.display().to_string()),
-            None => Ok(self.location.clone()),
-        }
+    /// Writes an object without encrypting it. Anybody who can reach the storage can read it, or change it unnoticed.
+    #[boxed]
+    pub async fn write_plain(&self, name: &str, data: Bytes) -> anyhow::Result<()> {
+        self.key_for_writing().await?;
+        self.raw.write(name, data).await
     }
 
     /// Starts uploading an object of a known size. The object becomes visible only when the upload is finished.
     pub async fn upload<'s>(&'s self, name: &'s str, bytes: u64) -> anyhow::Result<Upload<'s>> {
-        let mut parts = None;
-        if bytes > PART_BYTES {
-            let upload = self.call(name, self.store.put_multipart(&Path::from(name))).await?;
-            parts = Some(WriteMultipart::new_with_chunk_size(upload, PART_BYTES as usize));
-        }
-        Ok(Upload { storage: self, name, parts, whole: Vec::new() })
+        let key = self.key_for_writing().await?;
+        let encryptor = key.map(|key| Encryptor::new(&key, Path::from(name).as_ref(), bytes)).transpose()?;
+        Ok(Upload { raw: self.raw.upload(name, bytes).await?, encryptor })
     }
 
+    #[boxed]
     pub async fn delete(&self, name: &str) -> anyhow::Result<()> {
-        let deleted = async { self.store.delete(&Path::from(name)).await.map(|()| None) };
-        self.call_to_read(name, deleted).await.map(|_| ())
+        self.guard.for_changing(&self.raw, false).await?;
+        self.raw.delete(name).await
     }
 
-    /// Deletes the temporary files that interrupted uploads have left in a shard's folder. In a bucket, a lifecycle
-    /// rule must do this.
-    pub fn delete_unfinished(&self, shard: &str, age: TimeDelta) -> anyhow::Result<()> {
-        let Some(top) = &self.folder else { return Ok(()) };
-        blocking::in_place(|| {
-            let folders = ["files", "log"].map(|kind| fs_err::read_dir(top.join(shard).join(kind)));
-            for entry in folders.into_iter().flatten().flatten().flatten() {
-                let is_old = || {
-                    Ok::<_, std::io::Error>(Utc::now() - DateTime::<Utc>::from(entry.metadata()?.modified()?) >= age)
-                };
-                if entry.file_name().to_string_lossy().contains('#') && is_old().unwrap_or(false) {
-                    fs_err::remove_file(entry.path())?;
-                }
+    /// Returns the data key, or `None` if the storage is plain.
+    async fn key_for_writing(&self) -> anyhow::Result<Option<Key>> {
+        let key = self.guard.for_changing(&self.raw, true).await?.into_data_key();
+        assert_eq!(key.is_none(), self.keys().is_empty(), "a storage is encrypted exactly if it has keys");
+        Ok(key)
+    }
+
+    async fn encrypt(&self, name: &str, data: Bytes) -> anyhow::Result<Bytes> {
+        let Some(key) = self.key_for_writing().await? else { return Ok(data) };
+        compute(data.len(), || cipher::encrypt(&key, Path::from(name).as_ref(), &data))
+    }
+
+    /// Returns the cipher for an object that begins with `start`, or `None` if the object is rightly plain.
+    async fn cipher_of(&self, name: &str, start: &[u8], stored_bytes: u64) -> anyhow::Result<Option<Cipher>> {
+        let (header, mut key) = (Header::decode(start), self.guard.for_reading(&self.raw).await?.into_data_key());
+        if key.as_ref().map(Key::id) != header.as_ref().map(|header| header.key) {
+            // The storage may have been emptied and filled again since the last check.
+            key = self.guard.check(&self.raw, false).await?.into_data_key();
+        }
+        match (key, header) {
+            (None, None) if self.keys().is_empty() => Ok(None),
+            (None, None) => Err(has_plain_data(&self.raw)),
+            (Some(_), None) => bail!(self.damaged(name, "it is not encrypted, or its header was changed")),
+            (Some(key), Some(header)) if key.id() == header.key => {
+                ensure!(stored_bytes == cipher::stored_bytes(header.plain_bytes), self.damaged(name, WRONG_SIZE));
+                Ok(Some(Cipher::new(&key, Path::from(name).as_ref(), &header)))
             }
-            Ok(())
-        })
+            (_, Some(header)) => bail!(KeyError(format!(
+                "{} was encrypted with the data key {}, which {} does not hold: the key object was lost or replaced, or \
+                 the object comes from another storage",
+                self.raw.path_of(name),
+                header.key,
+                self.raw.path_of(FOLDER)
+            ))),
+        }
     }
 
-    /// Removes a local directory after its objects were deleted. Buckets have no directories to remove.
-    pub fn delete_folder(&self, name: &str) -> anyhow::Result<()> {
-        let Some(top) = &self.folder else { return Ok(()) };
-        Ok(blocking::in_place(|| fs_err::remove_dir_all(top.join(name)))?)
+    /// Returns the cipher for an object of a storage with keys, or `None` if the object does not exist.
+    async fn read_header(&self, name: &str) -> anyhow::Result<Option<Cipher>> {
+        let Some(start) = self.raw.read_piece(name, 0..HEADER_BYTES).await? else { return Ok(None) };
+        self.cipher_of(name, &start.data, start.object_bytes).await
     }
 
-    async fn call<T>(&self, name: &str, call: impl Future<Output = object_store::Result<T>>) -> anyhow::Result<T> {
-        let answer = tokio::time::timeout(CALL_TIMEOUT, call).await;
-        let answer =
-            answer.map_err(|_| anyhow!(Inconclusive(format!("no answer within {} s", CALL_TIMEOUT.as_secs()))));
-        let answer = answer.and_then(|answer| answer.map_err(explain));
-        answer.with_context(|| format!("{}/{name}", self.location.trim_end_matches('/')))
+    async fn read_chunks(&self, name: &str, cipher: &Cipher, range: Range<u64>) -> anyhow::Result<Option<Bytes>> {
+        let Some(piece) = self.raw.read_piece(name, cipher.stored_range(&range)).await? else { return Ok(None) };
+        self.decrypt(name, cipher, &range, &piece.data).map(Some)
     }
 
-    /// Like `call`, but a missing object is no error.
-    async fn call_to_read(
-        &self,
-        name: &str,
-        call: impl Future<Output = object_store::Result<Option<Bytes>>>,
-    ) -> anyhow::Result<Option<Bytes>> {
-        let call = async {
-            match call.await {
-                Err(object_store::Error::NotFound { .. }) => Ok(None),
-                answer => answer,
-            }
-        };
-        let data = self.call(name, call).await?;
-        self.read_bytes.fetch_add(data.as_ref().map_or(0, |data| data.len() as u64), Ordering::Relaxed);
-        Ok(data)
+    fn decrypt(&self, name: &str, cipher: &Cipher, range: &Range<u64>, stored: &[u8]) -> anyhow::Result<Bytes> {
+        compute(stored.len(), || cipher.decrypt(range, stored)).ok_or_else(|| self.damaged(name, NOT_AUTHENTIC).into())
+    }
+
+    fn damaged(&self, name: &str, why: &'static str) -> Damaged {
+        Damaged { object: self.raw.path_of(name), why }
     }
 }
 
-/// Shortens a storage error to its root cause, or to the message and code in an S3 XML error response.
-fn explain(error: object_store::Error) -> anyhow::Error {
-    // "Not found" and "forbidden" have variants of their own.
-    let is_unspecific = matches!(error, object_store::Error::Generic { store: "S3", .. });
-    let error = anyhow::Error::from(error);
-    let cause = error.root_cause().to_string();
-
-    let element = |name: &str| Some(cause.split_once(&format!("<{name}>"))?.1.split_once(&format!("</{name}>"))?.0);
-    let text = match (element("Message"), element("Code")) {
-        (Some(message), Some(code)) => format!("{message} ({code})"),
-        (message, code) => message.or(code).unwrap_or(&cause).to_owned(),
-    };
-    let is_unreachable = error
-        .chain()
-        .filter_map(|error| error.downcast_ref::<HttpError>())
-        .any(|error| error.kind() == HttpErrorKind::Connect);
-    match error.chain().any(is_timeout) || (is_unspecific && !is_unreachable) {
-        true => Inconclusive(text).into(),
-        false => anyhow!(text),
+fn compute<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
+    match bytes <= INLINE_BYTES_MAX {
+        true => work(),
+        false => blocking::in_place(work),
     }
-}
-
-fn is_timeout(error: &(dyn std::error::Error + 'static)) -> bool {
-    error.downcast_ref::<HttpError>().is_some_and(|error| error.kind() == HttpErrorKind::Timeout)
-        || error.downcast_ref::<std::io::Error>().is_some_and(|error| error.kind() == std::io::ErrorKind::TimedOut)
 }
 
 /// An object that is being written.
 pub struct Upload<'s> {
-    storage: &'s Storage,
-    name: &'s str,
-    /// The multipart upload; `None` for a small object, which is buffered in `whole`.
-    parts: Option<WriteMultipart>,
-    whole: Vec<u8>,
+    raw: RawUpload<'s>,
+    encryptor: Option<Encryptor>,
 }
 
 impl Upload<'_> {
     pub async fn write(&mut self, data: Bytes) -> anyhow::Result<()> {
-        let Some(parts) = &mut self.parts else {
-            self.whole.extend_from_slice(&data);
-            return Ok(());
+        let stored = match &mut self.encryptor {
+            Some(encryptor) => compute(data.len(), || encryptor.push(&data))?,
+            None => data,
         };
-        self.storage.call(self.name, parts.wait_for_capacity(PARTS_MAX)).await?;
-        self.storage.written_bytes.fetch_add(data.len() as u64, Ordering::Relaxed);
-        parts.put(data);
-        Ok(())
+        self.raw.write(stored).await
     }
 
-    pub async fn finish(self) -> anyhow::Result<()> {
-        match self.parts {
-            Some(parts) => self.storage.call(self.name, parts.finish()).await.map(|_| ()),
-            None => self.storage.write(self.name, self.whole.into()).await,
+    pub async fn finish(mut self) -> anyhow::Result<()> {
+        if self.encryptor.as_ref().is_some_and(|encryptor| !encryptor.is_finished()) {
+            // An empty object has a header and a chunk too.
+            self.write(Bytes::new()).await?;
         }
+        if self.encryptor.as_ref().is_some_and(|encryptor| !encryptor.is_finished()) {
+            self.abort().await;
+            bail!("an object is smaller than announced");
+        }
+        self.raw.finish().await
     }
 
     pub async fn abort(self) {
-        let Some(parts) = self.parts else { return };
-        if let Err(error) = self.storage.call(self.name, parts.abort()).await {
-            tracing::debug!(%error, "cannot remove the parts of an upload");
-        }
-    }
-}
-
-fn bucket_store(bucket: &str, prefix: &str) -> anyhow::Result<Arc<dyn ObjectStore>> {
-    if let Some(simulated) = SIMULATED_BUCKET.get() {
-        return Ok(Arc::new(PrefixStore::new(simulated.clone(), prefix)));
-    }
-    let plain = ["AWS_ENDPOINT_URL", "AWS_ENDPOINT", "AWS_ENDPOINT_URL_S3"];
-    let plain = plain.iter().any(|name| std::env::var(name).is_ok_and(|url| url.starts_with("http://")));
-    let retry = RetryConfig { max_retries: RETRIES_MAX, retry_timeout: RETRY_TIMEOUT, ..RetryConfig::default() };
-    let store = AmazonS3Builder::from_env().with_bucket_name(bucket).with_http_connector(Connector).with_retry(retry);
-    // Objects are deleted one by one anyway, and some S3-compatible services lack bulk deletion.
-    let store = store.with_config(AmazonS3ConfigKey::DisableBulkDelete, "true");
-    let store = store.with_allow_http(plain).build().map_err(explain)?;
-    Ok(Arc::new(PrefixStore::new(store, prefix)))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_overloaded_bucket_is_not_taken_for_one_that_is_gone() {
-        assert!(explain(object_store::Error::Generic { store: "S3", source: "<Code>SlowDown</Code>".into() })
-            .is::<Inconclusive>());
-        assert!(!explain(object_store::Error::NotFound {
-            path: "a".into(),
-            source: "<Code>NoSuchBucket</Code>".into()
-        })
-        .is::<Inconclusive>());
-    }
-
-    #[test]
-    fn only_open_creates_a_folder_and_mistyped_buckets_are_refused() {
-        let directory = tempfile::tempdir().expect("a directory");
-        let folder = directory.path().join("new");
-        let location = folder.to_string_lossy();
-        assert!(Storage::open_existing(&location).is_err() && Storage::check(&location).is_ok() && !folder.exists());
-        Storage::open(&location).expect("it is created");
-        let mode = std::os::unix::fs::MetadataExt::mode(&fs_err::metadata(&folder).expect("it exists"));
-        assert_eq!(mode & 0o777, 0o700);
-        for location in ["s3:/bucket/x", "S3:bucket", "s3://", "gs://bucket", ""] {
-            assert!(Storage::check(location).is_err(), "{location}");
-        }
+        self.raw.abort().await;
     }
 }

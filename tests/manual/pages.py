@@ -24,6 +24,7 @@ OVERVIEWS = ("concepts.md", "sizing.md", "production-checklist.md", "faq.md")
 NOT_FOLLOWED = {
     "chaos.md": "injects faults for a minute",
     "development.md": "has alternative ways to start a server, not a procedure",
+    "encryption.md": "tests/cluster/backup runs its commands",
     "install.md": "builds and installs packages",
     "kubernetes.md": "needs a Kubernetes cluster",
     "migration.md": "tests/migration runs its commands",

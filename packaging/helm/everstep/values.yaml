@@ -41,7 +41,7 @@ ipv6: false
 # `helm install` runs a Job that creates the cluster. With `helm template` or Argo CD, set it to false once the cluster exists.
 init: true
 # That Job restores a backup instead. The values are the flags of `everstep backup restore`. With `standby`, the cluster
-# goes on to follow the backup.
+# goes on to follow the backup. The keys of an encrypted one come from `config`: backup.source_key_files or backup.key_files.
 restore: { storage: "", to: "", cluster: "", frozen: false, standby: false }
 
 # Longest time for which a terminating pod goes on serving, because a shard would lose its quorum without it.

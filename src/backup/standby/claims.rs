@@ -6,6 +6,8 @@
 //!
 //! A restore cannot make a claim, because it may be only a drill. It leaves an object `restores/<new UUID>`, which keeps
 //! standbys from being promoted unless the primary's backup goes on.
+//!
+//! Claims are never encrypted, so a node with a wrong key, or with none, is fenced like any other.
 
 use anyhow::{bail, ensure, Context};
 use bytes::Bytes;
@@ -91,7 +93,7 @@ impl Claims<'_> {
     pub(crate) async fn check_storage(&self) -> anyhow::Result<()> {
         const NEEDED: &str = "a standby needs storage that it can write with the condition `If-None-Match`";
         let path = self.probe();
-        let create = || self.storage.create(&path, Claim::Unsealed.encode());
+        let create = || self.storage.raw().create(&path, Claim::Unsealed.encode());
         ensure!(
             !(create().await.context(NEEDED)? && create().await.context(NEEDED)?),
             "{NEEDED}, which this one ignores"
@@ -101,7 +103,7 @@ impl Claims<'_> {
 
     /// Returns the claims of successors and recoveries, each with its path.
     async fn taken(&self) -> anyhow::Result<Vec<(String, Claim)>> {
-        self.read_taken(self.storage.list(&self.folder()).await?).await
+        self.read_taken(self.storage.raw().list(&self.folder()).await?).await
     }
 
     async fn read_taken(&self, listed: Vec<Object>) -> anyhow::Result<Vec<(String, Claim)>> {
@@ -110,7 +112,7 @@ impl Claims<'_> {
         let unsealed = Claim::Unsealed.encode().len() as u64;
         for object in listed.into_iter().filter(|object| object.bytes != unsealed && object.name != PROBE) {
             let path = format!("{folder}/{}", object.name);
-            let claim = self.storage.read(&path).await?.map(|object| Claim::decode(&object));
+            let claim = self.storage.raw().read(&path).await?.map(|object| Claim::decode(&object));
             taken.extend(claim.filter(|claim| *claim != Claim::Unsealed).map(|claim| (path, claim)));
         }
         Ok(taken)
@@ -132,18 +134,18 @@ impl Claims<'_> {
     /// Records that the primary's backup was restored as a cluster that accepts writes.
     pub(crate) async fn record_restore(&self, uuid: &str) -> anyhow::Result<()> {
         let time = everstep_base::clock::now().max(self.copied_until(self.primary).await?);
-        self.storage.write(&format!("{}/restores/{uuid}", self.primary), format!("{time}\n").into()).await
+        self.storage.raw().write(&format!("{}/restores/{uuid}", self.primary), format!("{time}\n").into()).await
     }
 
     /// Returns the error about a restored cluster, unless the primary has outlived it.
     async fn restored(&self, before: i64) -> anyhow::Result<Option<Succeeded>> {
         let folder = format!("{}/restores", self.primary);
-        let mut restores = self.storage.list(&folder).await?;
+        let mut restores = self.storage.raw().list(&folder).await?;
         restores.sort_by_key(|object| std::cmp::Reverse(object.modified));
         if restores.is_empty() {
             return Ok(None);
         }
-        let (original, backups) = tokio::try_join!(self.copied_until(self.primary), self.storage.folders())?;
+        let (original, backups) = tokio::try_join!(self.copied_until(self.primary), self.storage.raw().folders())?;
         let mut are_old = false;
         for Object { name: uuid, .. } in restores {
             // Years of drills cost no requests.
@@ -151,7 +153,7 @@ impl Claims<'_> {
                 continue;
             }
             let path = format!("{folder}/{uuid}");
-            let (object, copy) = tokio::try_join!(self.storage.read(&path), self.copied_until(&uuid))?;
+            let (object, copy) = tokio::try_join!(self.storage.raw().read(&path), self.copied_until(&uuid))?;
             let Ok(time) = String::from_utf8_lossy(&object.unwrap_or_default()).trim().parse::<i64>() else { continue };
             are_old = original > time.saturating_add(DRILL_OUTLIVED_BY);
             if time < before && (!are_old || original <= copy.saturating_add(COPY_OUTLIVED_BY)) {
@@ -168,7 +170,7 @@ impl Claims<'_> {
 
     /// Returns the moment up to which a cluster has copied all its shards, or 0.
     async fn copied_until(&self, uuid: &str) -> anyhow::Result<i64> {
-        let object = self.storage.read(&format!("{uuid}/{PROGRESS}")).await?;
+        let object = self.storage.raw().read(&format!("{uuid}/{PROGRESS}")).await?;
         Ok(Progress::of_all(&Progress::decode(&object.unwrap_or_default())))
     }
 
@@ -178,7 +180,7 @@ impl Claims<'_> {
     }
 
     pub(crate) async fn standbys(&self) -> anyhow::Result<Standbys> {
-        let listed = self.storage.list(&self.folder()).await?;
+        let listed = self.storage.raw().list(&self.folder()).await?;
         let [has_standby, has_lease] = [PROBE, LEASE].map(|name| listed.iter().any(|object| object.name == name));
         let uuid = |(_, claim)| if let Claim::Successor(uuid) = claim { Some(uuid) } else { None };
         Ok(Standbys { has_standby, has_lease, successor: self.read_taken(listed).await?.into_iter().find_map(uuid) })
@@ -187,9 +189,9 @@ impl Claims<'_> {
     pub(super) async fn announce_lease(&self, has_lease: bool) -> anyhow::Result<()> {
         let path = format!("{}/{LEASE}", self.folder());
         if !has_lease {
-            return self.storage.delete(&path).await;
+            return self.storage.raw().delete(&path).await;
         }
-        self.storage.write(&path, Claim::Unsealed.encode()).await
+        self.storage.raw().write(&path, Claim::Unsealed.encode()).await
     }
 
     fn error(&self, path: &str, claim: &Claim) -> Succeeded {
@@ -210,19 +212,19 @@ impl Claims<'_> {
 
     /// Records that the primary used this storage when it sealed itself.
     pub(super) async fn mark(&self, seal_number: u32) -> anyhow::Result<()> {
-        self.storage.write(&self.mark_path(seal_number), Bytes::from_static(b"sealed\n")).await
+        self.storage.raw().write(&self.mark_path(seal_number), Bytes::from_static(b"sealed\n")).await
     }
 
     /// Makes a claim on the current or next seal, and returns the claim that stands.
     async fn claim(&self, seal_number: u32, claim: &Claim) -> anyhow::Result<Claim> {
-        Ok(Claim::decode(&self.storage.write_once(&self.path(seal_number), claim.encode()).await?))
+        Ok(Claim::decode(&self.storage.raw().write_once(&self.path(seal_number), claim.encode()).await?))
     }
 
     /// Takes the primary's place under one seal. Returns false if the primary has undone that seal.
     pub(super) async fn take(&self, seal_number: u32, own: &Claim) -> anyhow::Result<bool> {
         // A directory that is not mounted is empty, and a claim there would decide nothing.
         let progress = format!("{}/{PROGRESS}", self.primary);
-        ensure!(self.storage.read(&progress).await?.is_some(), "{}/{progress} is missing", self.storage);
+        ensure!(self.storage.raw().read(&progress).await?.is_some(), "{}/{progress} is missing", self.storage);
         if let Some((path, other)) = self.taken().await?.into_iter().find(|(_, claim)| claim != own) {
             bail!(self.error(&path, &other));
         }
@@ -247,7 +249,7 @@ impl Claims<'_> {
     pub(super) async fn undo(&self, seal_number: u32) -> anyhow::Result<Option<String>> {
         // The primary fills an empty directory with a new backup, which knows nothing of a promotion.
         ensure!(
-            self.storage.read(&self.mark_path(seal_number)).await?.is_some(),
+            self.storage.raw().read(&self.mark_path(seal_number)).await?.is_some(),
             "{} lacks the record of this seal; is it the storage that the standby follows?",
             self.storage
         );
@@ -259,9 +261,9 @@ impl Claims<'_> {
 
     /// Erases the claims of all successors, so that the primary goes on and can have standbys again.
     pub(super) async fn undo_by_force(&self, seal_number: u32) -> anyhow::Result<()> {
-        self.storage.write(&self.path(seal_number), Claim::Unsealed.encode()).await?;
+        self.storage.raw().write(&self.path(seal_number), Claim::Unsealed.encode()).await?;
         for (path, _) in self.taken().await? {
-            self.storage.write(&path, Claim::Unsealed.encode()).await?;
+            self.storage.raw().write(&path, Claim::Unsealed.encode()).await?;
         }
         Ok(())
     }

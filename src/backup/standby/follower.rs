@@ -20,7 +20,7 @@ use super::claims::{Claim, Claims};
 use super::log_reader::LogReader;
 use super::promotion;
 use crate::objects::{Progress, PROGRESS};
-use crate::Storage;
+use crate::{open_existing, Keys, Storage};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval at which `progress.json` is read while it brings nothing new.
@@ -37,10 +37,10 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 struct NotApplied(u32, u64);
 
 /// Follows the primary, and completes an interrupted promotion, whenever this node leads the system shard. Returns once
-/// the cluster has nothing more to do as a standby.
+/// the cluster has nothing more to do as a standby. `keys` are those of the primary's backup.
 #[boxed]
-pub async fn follow(server: Arc<Server>) {
-    tokio::join!(follow_while_leading(server.clone()), watch_for_rivals(&server));
+pub async fn follow(server: Arc<Server>, keys: Keys) {
+    tokio::join!(follow_while_leading(server.clone(), &keys), watch_for_rivals(&server));
 }
 
 /// Runs on every node, so that each remembers a rival for the day on which the storage is gone.
@@ -77,7 +77,7 @@ async fn read_claims(server: &Server, storage: &Storage, primary: &Primary) -> a
     Ok(())
 }
 
-async fn follow_while_leading(server: Arc<Server>) {
+async fn follow_while_leading(server: Arc<Server>, keys: &Keys) {
     let (mut failures, mut logged) = (0, String::new());
     while server.standby().is_some_and(|row| row.stage() != Stage::Promoted || !row.is_fenced) {
         if !server.directory.leads(SYSTEM_SHARD) {
@@ -86,7 +86,7 @@ async fn follow_while_leading(server: Arc<Server>) {
             continue;
         }
         let before = server.standby().map(|row| row.reached);
-        let Err(error) = work(&server).await else { continue };
+        let Err(error) = work(&server, keys).await else { continue };
         if is_split(&error) || server.standby().is_some_and(|row| row.stage() == Stage::Cut) {
             // A split or a promotion ends the round that it interrupts.
             sleep(POLL_INTERVAL).await;
@@ -116,18 +116,18 @@ pub(super) fn is_split(error: &anyhow::Error) -> bool {
         || matches!(error.downcast_ref(), Some(FetchError::Route(RouteError::Split)))
 }
 
-async fn work(server: &Arc<Server>) -> anyhow::Result<()> {
+async fn work(server: &Arc<Server>, keys: &Keys) -> anyhow::Result<()> {
     let row = read_row(server, SYSTEM_SHARD).await?;
     match row.stage() {
-        Stage::Following => replay_while_leading(server, row).await,
+        Stage::Following => replay_while_leading(server, row, keys).await,
         Stage::Cut => promotion::open_shards(server, &row).await,
         Stage::Promoted => promotion::fence_late(server, &row).await,
     }
 }
 
-async fn replay_while_leading(server: &Arc<Server>, row: Standby) -> anyhow::Result<()> {
+async fn replay_while_leading(server: &Arc<Server>, row: Standby, keys: &Keys) -> anyhow::Result<()> {
     let (primary, mut reached) = (row.primary.unwrap_or_default(), row.reached);
-    let (storage, mut readers) = (Storage::open_existing(&primary.storage)?, BTreeMap::new());
+    let (storage, mut readers) = (open_existing(&primary.storage, keys.clone())?, BTreeMap::new());
     for shard in server.shards() {
         readers.insert(shard, LogReader::new(format!("{}/{shard}", primary.uuid), &read_row(server, shard).await?)?);
     }
@@ -139,6 +139,8 @@ async fn replay_while_leading(server: &Arc<Server>, row: Standby) -> anyhow::Res
             read_claims(server, &storage, &primary).await?;
             next_check = Instant::now() + RIVAL_CHECK_INTERVAL;
         }
+        // Without this, a wrong key would show only once the primary has new entries.
+        storage.check_keys().await?;
         let (storage, copied) = (&storage, Progress::of_all(&progress));
         let progress = &progress;
         let reads = readers.iter_mut().map(|(&shard, reader)| async move {
@@ -180,7 +182,7 @@ async fn replay_up_to(server: &Server, readers: &mut BTreeMap<u32, LogReader>, m
 /// Returns how far the primary has copied each shard.
 pub(super) async fn read_progress(storage: &Storage, primary: &Primary) -> anyhow::Result<Vec<Progress>> {
     let path = format!("{}/{PROGRESS}", primary.uuid);
-    let progress = Progress::decode(&storage.read(&path).await?.unwrap_or_default());
+    let progress = Progress::decode(&storage.raw().read(&path).await?.unwrap_or_default());
     ensure!(
         !progress.is_empty(),
         "{storage}/{path} is missing or damaged; the primary writes it from version 0.3.0 on"

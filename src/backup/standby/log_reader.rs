@@ -138,6 +138,7 @@ impl LogReader {
 }
 
 /// Lists the segments of a shard that go on from entry `next` without a gap, and begin at most `back` entries before it.
+/// This needs no key, so that a forced promotion sees the log even if the standby cannot read it.
 pub(super) async fn segments_from(
     storage: &Storage,
     folder: &str,
@@ -145,7 +146,7 @@ pub(super) async fn segments_from(
     back: u64,
 ) -> anyhow::Result<Vec<LogName>> {
     let (offset, mut objects) = (format!("{:020}", next.saturating_sub(back)), ShardObjects::default());
-    for object in storage.list_from(&format!("{folder}/log"), &offset).await? {
+    for object in storage.raw().list_from(&format!("{folder}/log"), &offset).await? {
         objects.add(&format!("log/{}", object.name), object.bytes);
     }
     Ok(objects.log_after(next.saturating_sub(1)))

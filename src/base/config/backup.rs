@@ -1,5 +1,6 @@
 //! The continuous backup.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 setting::section! {
@@ -8,6 +9,11 @@ setting::section! {
         /// Where backups are stored: a folder that all nodes share, or `s3://BUCKET/PREFIX`. Absent: no continuous
         /// backup.
         storage: Option<String> = None;
+        /// Files with keys that [encrypt](encryption.md) the backup. Each key opens it alone. Empty: no encryption.
+        key_files: Vec<PathBuf> = Vec::new();
+        /// Files with keys of the backup that this cluster is restored from, or follows as a standby; `[]` if that is not
+        /// encrypted. Absent: those of `key_files`.
+        source_key_files: Option<Vec<PathBuf>> = None;
         /// How often the Raft log is copied to the backup. If all nodes are lost, at most this much recent work is
         /// lost.
         log_every: Duration as "setting::duration" = Duration::from_secs(60), min Duration::from_secs(1);

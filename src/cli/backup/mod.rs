@@ -7,11 +7,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{ensure, Context};
+use anyhow::{bail, ensure, Context};
 use clap::Subcommand;
-use everstep_backup::{self as backup, format_time, Copies, RestoreOptions, Storage};
+use everstep_backup::{self as backup, format_time, Copies, Keys, RestoreOptions, Storage};
 use everstep_base::config::{duration, Config};
 use everstep_base::output::Output;
+use everstep_objectstore::KeyError;
 use serde_json::json;
 use setting::amount;
 use statemachine::rfc3339;
@@ -60,6 +61,38 @@ pub(super) struct Location {
     /// if needed AWS_REGION and AWS_ENDPOINT_URL.
     #[arg(long, value_name = "LOCATION", env = "EVERSTEP_BACKUP")]
     pub(super) storage: String,
+    /// File with a key of an encrypted storage. Can be given several times; one key that fits is enough. Commands with
+    /// --config take the keys from that file by default.
+    #[arg(long = "key-file", value_name = "FILE", env = "EVERSTEP_KEY_FILE")]
+    pub(super) key_files: Vec<PathBuf>,
+}
+
+impl Location {
+    pub(super) fn keys(&self) -> anyhow::Result<Keys> {
+        Keys::read(&self.key_files)
+    }
+
+    fn open_existing(&self) -> anyhow::Result<Storage> {
+        backup::open_existing(&self.storage, self.keys()?)
+    }
+
+    /// Opens the backup that the node of `config` is restored from. If the new cluster's nodes will read it too, their own keys
+    /// must fit as well.
+    pub(super) async fn open_source(&self, config: &Config, nodes_read_it: bool) -> anyhow::Result<Storage> {
+        const ADVICE: &str = "The new cluster takes the keys for this backup from `backup.source_key_files` in its \
+            configuration ([] for none), or else from `backup.key_files`.";
+        if self.key_files.is_empty() || nodes_read_it {
+            let storage = backup::open_existing(&self.storage, backup::source_keys(&config.backup)?)?;
+            match storage.check_keys().await {
+                Err(error) if error.is::<KeyError>() => bail!(KeyError(format!("{error}\n{ADVICE}"))),
+                checked => checked?,
+            }
+            if self.key_files.is_empty() {
+                return Ok(storage);
+            }
+        }
+        self.open_existing()
+    }
 }
 
 #[derive(clap::Args)]
@@ -159,29 +192,34 @@ fn moment(text: &str) -> Result<i64, String> {
 }
 
 pub(super) async fn run(Args { command, output }: Args) -> anyhow::Result<()> {
-    let storage = &Arc::new(match &command {
-        Command::Create(Create { location, .. }) => Storage::open(&location.storage)?,
-        Command::Delete(Delete { location, .. }) => Storage::open_existing(&location.storage)?,
-        Command::List(stored)
-        | Command::Verify(Verify { stored, .. })
-        | Command::Restore(Restore { stored, .. })
-        | Command::Prune(Prune { stored, .. }) => Storage::open_existing(&stored.location.storage)?,
-    });
-    let work = async {
-        match command {
-            Command::Create(create) => create.run(storage, output).await,
-            Command::List(stored) => {
-                let clusters = backup::stored_clusters(storage, stored.cluster.as_deref()).await?;
-                clusters.iter().flat_map(report::warnings).for_each(|warning| eprintln!("{warning}"));
-                output.print(&report::table(&clusters), &clusters.iter().map(report::to_json).collect())
-            }
-            Command::Verify(verify) => verify.run(storage, output).await,
-            Command::Restore(restore) => restore.run(storage, output).await,
-            Command::Prune(prune) => prune.run(storage, output).await,
-            Command::Delete(delete) => delete.run(storage, output).await,
+    let existing = |location: &Location| location.open_existing().map(Arc::new);
+    match command {
+        Command::Create(create) => {
+            let storage = Arc::new(backup::open(&create.location.storage, create.location.keys()?)?);
+            with_progress(storage.clone(), create.run(&storage, output)).await
         }
-    };
-    with_progress(storage.clone(), work).await
+        Command::List(stored) => {
+            let storage = existing(&stored.location)?;
+            with_progress(storage.clone(), stored.list(&storage, output)).await
+        }
+        Command::Verify(verify) => {
+            let storage = existing(&verify.stored.location)?;
+            with_progress(storage.clone(), verify.run(&storage, output)).await
+        }
+        Command::Restore(restore) => {
+            let config = Config::load(&restore.config)?;
+            let storage = Arc::new(restore.stored.location.open_source(&config, restore.spread).await?);
+            with_progress(storage.clone(), restore.run(&storage, &config, output)).await
+        }
+        Command::Prune(prune) => {
+            let storage = existing(&prune.stored.location)?;
+            with_progress(storage.clone(), prune.run(&storage, output)).await
+        }
+        Command::Delete(delete) => {
+            let storage = existing(&delete.location)?;
+            with_progress(storage.clone(), delete.run(&storage, output)).await
+        }
+    }
 }
 
 /// Runs `work`, and periodically prints the number of bytes transferred to standard error.
@@ -225,6 +263,14 @@ impl Create {
     }
 }
 
+impl Stored {
+    async fn list(self, storage: &Storage, output: Output) -> anyhow::Result<()> {
+        let clusters = backup::stored_clusters(storage, self.cluster.as_deref()).await?;
+        clusters.iter().flat_map(report::warnings).for_each(|warning| eprintln!("{warning}"));
+        output.print(&report::table(&clusters), &clusters.iter().map(report::to_json).collect())
+    }
+}
+
 impl Verify {
     async fn run(self, storage: &Storage, output: Output) -> anyhow::Result<()> {
         let clusters = backup::stored_clusters(storage, self.stored.cluster.as_deref()).await?;
@@ -255,8 +301,7 @@ pub(super) const SPREAD: &str = " Then start all other `peers` with empty data d
     finished. `everstep cluster status` shows how far they are.";
 
 impl Restore {
-    async fn run(self, storage: &Storage, output: Output) -> anyhow::Result<()> {
-        let config = Config::load(&self.config)?;
+    async fn run(self, storage: &Storage, config: &Config, output: Output) -> anyhow::Result<()> {
         let options = RestoreOptions {
             cluster: self.stored.cluster.as_deref(),
             moment: self.to,
@@ -264,7 +309,7 @@ impl Restore {
             standby: false,
             spread: self.spread,
         };
-        let restored = backup::restore(storage, options, &config).await;
+        let restored = backup::restore(storage, options, config).await;
         let restored = restored.with_context(|| format!("cannot restore into {}", config.data_dir.display()))?;
         let damaged: Vec<String> = restored.damaged.iter().map(ToString::to_string).collect();
         damaged.iter().for_each(|problem| eprintln!("{problem}; it was not needed"));

@@ -9,7 +9,7 @@ use std::process::ExitCode;
 
 use anyhow::{ensure, Context};
 use clap::Subcommand;
-use everstep_backup::Storage;
+use everstep_backup::Storages;
 use everstep_base::config::{document, Config};
 use everstep_base::output::Output;
 use everstep_base::tls::Section;
@@ -82,7 +82,7 @@ fn check(config: &Config) -> anyhow::Result<Vec<String>> {
     }
     everstep_auth::check_files(&config.auth, &config.login)?;
     everstep_base::telemetry::traces::check(&config.traces)?;
-    config.backup.storage.as_deref().map(Storage::check).transpose().context("backup.storage")?;
+    Storages::check(&config.backup)?;
     let data_dir = std::path::absolute(&config.data_dir)?;
     let existing = data_dir.ancestors().find(|folder| folder.exists()).unwrap_or(&data_dir);
     require_folder(existing).context("data_dir")?;

@@ -14,7 +14,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{ensure, Context};
-use everstep_backup::{self as backup, RestoreOptions, Storage};
+use everstep_backup::{self as backup, RestoreOptions};
 use everstep_base::config::{address, at_home, duration, Config};
 use everstep_base::telemetry;
 use everstep_node as node;
@@ -57,6 +57,9 @@ pub struct Args {
     /// Make a new cluster the standby of the cluster that backs up to this directory.
     #[arg(long, value_name = "DIR")]
     standby_of: Option<String>,
+    /// File with the key that encrypts the backups of --backup and --standby-of.
+    #[arg(long = "key-file", value_name = "FILE")]
+    key_files: Vec<PathBuf>,
     /// Keep the data in this directory. Default: a temporary directory that is deleted at exit.
     #[arg(long, value_name = "DIR")]
     db: Option<PathBuf>,
@@ -184,6 +187,9 @@ pub(super) async fn run(args: Args) -> anyhow::Result<()> {
     if let Some(storage) = args.backup {
         (config.backup.storage, config.backup.log_every) = (Some(storage), Duration::from_secs(1));
     }
+    config.backup.key_files = args.key_files;
+    // Otherwise the supervisor would keep restarting nodes that cannot read their keys.
+    backup::Keys::read(&config.backup.key_files).context("--key-file")?;
     let geography = Geography { locations: args.locations, standby_of: args.standby_of };
     run_plan(Plan { nodes, directory, ports, config, geography, restart, tls: args.tls, warnings }).await
 }
@@ -211,7 +217,7 @@ pub(super) async fn run_plan(mut plan: Plan) -> anyhow::Result<()> {
 async fn create_standby(storage: &str, first: &Config) -> anyhow::Result<()> {
     if !identity::has_replicas(&first.data_dir)? {
         let options = RestoreOptions { standby: true, ..RestoreOptions::default() };
-        backup::restore(&Storage::open_existing(storage)?, options, first).await?;
+        backup::restore(&backup::open_existing(storage, backup::source_keys(&first.backup)?)?, options, first).await?;
     }
     Ok(())
 }

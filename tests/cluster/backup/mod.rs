@@ -2,6 +2,7 @@
 
 mod continuous;
 mod deployments;
+mod encryption;
 mod losses;
 mod moments;
 mod standby;

@@ -15,7 +15,7 @@ use crate::in_process::{soon, start};
 use crate::members::until;
 use crate::restarts;
 
-fn site(directory: &Path, name: &str) -> Config {
+pub(super) fn site(directory: &Path, name: &str) -> Config {
     let mut config = config(directory.join(name));
     config.backup.storage = Some(directory.join("backup").to_string_lossy().into());
     config.backup.log_every = Duration::from_secs(1);
@@ -35,13 +35,13 @@ fn everstep(node: &Node, line: &str) -> Printed {
 }
 
 #[track_caller]
-fn expect(node: &Node, line: &str, is_ok: bool, text: &str) {
+pub(super) fn expect(node: &Node, line: &str, is_ok: bool, text: &str) {
     let printed = everstep(node, line);
     assert!(printed.is_ok == is_ok && printed.text.contains(text), "{line}: {printed:?}");
 }
 
 /// Returns the error if the start is refused.
-async fn start_workflow(node: &Node, workflow_id: &str) -> Result<(), String> {
+pub(super) async fn start_workflow(node: &Node, workflow_id: &str) -> Result<(), String> {
     let namespace = node.namespaces().by_name("default").await.expect("it exists");
     let target = Target::Workflow { namespace_id: &namespace.id, workflow_id };
     node.router()
@@ -51,7 +51,7 @@ async fn start_workflow(node: &Node, workflow_id: &str) -> Result<(), String> {
         .map_err(|error| error.to_string())
 }
 
-async fn has(node: &Node, workflow_id: &str) -> bool {
+pub(super) async fn has(node: &Node, workflow_id: &str) -> bool {
     exists(node, &node.namespaces().by_name("default").await.expect("it exists").id, workflow_id).await
 }
 
