@@ -6,6 +6,7 @@
 mod buffer;
 mod resume;
 mod scheduler;
+mod triggers;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -41,7 +42,11 @@ const LAG_MAX: i64 = SECOND;
 /// How long a schedule may take to learn that its workflow has closed, and how often it is asked.
 const REFRESH_MAX: Duration = Duration::from_secs(10);
 const REFRESH_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a request to pause a schedule usually takes at most.
+const PATCH_TIME: i64 = SECOND / 4;
 const PAGE: i32 = 1000;
+/// The most times of a schedule that a server lists at once.
+const TIMES_MAX: usize = 1000;
 
 /// A schedule as it was before a migration paused it.
 pub struct Schedule {
@@ -281,24 +286,32 @@ async fn patch(server: &Server, id: &str, patch: SchedulePatch) -> Result<(), Fa
 
 /// Pauses a schedule unless it is paused, and returns it as it is then.
 pub async fn pause(server: &Server, id: &str) -> Result<Option<Schedule>, Failed> {
-    let mut before = now() - LAG_MAX;
+    let before = now() - LAG_MAX;
     match describe_informed(server, id).await? {
         Some(schedule) if !schedule.is_paused() => {
-            if schedule.jitter() > 0 {
-                // A backfill begins by nominal times, so it must begin before that of a time which jitter still delays.
-                let earliest = before.saturating_sub(schedule.jitter()).max(0);
-                before = times(server, id, earliest, before).await?.pop().unwrap_or(earliest);
+            let before = before_delayed(server, id, &schedule, before).await?;
+            let taken_until = remains_after(server, id, &schedule, schedule.info(), before).await?;
+            if server.is_everstep() && now() % SECOND > SECOND - PATCH_TIME {
+                // Everstep does not tell when a pause has arrived, so no time may pass while it is under way.
+                resume::between_times().await;
             }
-            let pause = Pause {
-                taken_until: remains_after(server, id, &schedule, schedule.info(), before).await?,
-                time: now(),
-            };
+            let pause = Pause { taken_until, time: now() };
             patch(server, id, SchedulePatch { pause: pause.note(&schedule.state().notes), ..Default::default() })
                 .await?;
             describe(server, id).await
         }
         other => Ok(other),
     }
+}
+
+/// Returns a time from which a backfill takes all that is due after `time`. It begins by nominal times, so it must begin
+/// before that of a time which jitter still delays.
+async fn before_delayed(server: &Server, id: &str, schedule: &Schedule, time: i64) -> Result<i64, Failed> {
+    if schedule.jitter() <= 0 {
+        return Ok(time);
+    }
+    let earliest = time.saturating_sub(schedule.jitter()).max(0);
+    Ok(all_times(server, id, earliest, time).await?.pop().unwrap_or(earliest))
 }
 
 /// Like [`continues_after`], but asks the server which actions were the schedule's own times, and which time waits.
@@ -311,7 +324,7 @@ pub async fn remains_after(
 ) -> Result<i64, Failed> {
     if schedule.jitter() > 0 {
         // A trigger can overtake a time that jitter delays.
-        let own = times(server, id, taken_until.saturating_sub(schedule.jitter()).max(0), now() + LAG_MAX).await?;
+        let own = all_times(server, id, taken_until.saturating_sub(schedule.jitter()).max(0), now() + LAG_MAX).await?;
         info.recent_actions
             .retain(|it| time_of(it.schedule_time) <= taken_until || own.contains(&time_of(it.schedule_time)));
     }
@@ -326,7 +339,20 @@ pub async fn remains_after(
     })
 }
 
-/// Returns a schedule's times after `after`, until `until`.
+/// Like [`times`], but without its limit. A schedule's jitter can span more times than that.
+async fn all_times(server: &Server, id: &str, mut after: i64, until: i64) -> Result<Vec<i64>, Failed> {
+    let mut all = Vec::new();
+    loop {
+        let page = times(server, id, after, until).await?;
+        all.extend(&page);
+        match page.last() {
+            Some(last) if page.len() >= TIMES_MAX && *last > after => after = *last,
+            _ => return Ok(all),
+        }
+    }
+}
+
+/// Returns a schedule's times after `after`, until `until`, but at most [`TIMES_MAX`].
 async fn times(server: &Server, id: &str, after: i64, until: i64) -> Result<Vec<i64>, Failed> {
     let request = ListScheduleMatchingTimesRequest {
         namespace: server.namespace.clone(),

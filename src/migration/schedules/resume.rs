@@ -11,7 +11,7 @@ use proto::temporal::api::schedule::v1::{
 use proto::temporal::api::workflowservice::v1::UpdateScheduleRequest;
 use statemachine::time::{timestamp, MILLISECOND, SECOND};
 
-use super::{buffer, describe, patch, scheduler, times, Pause, Schedule, LAG_MAX};
+use super::{buffer, describe, patch, scheduler, times, triggers, Pause, Schedule, LAG_MAX};
 use crate::server::{Failed, Server};
 use crate::{now, runs, time_of};
 
@@ -19,13 +19,15 @@ use crate::{now, runs, time_of};
 const BACKFILL_TIME: Duration = Duration::from_millis(500);
 /// How long Temporal may take to handle a request to a schedule.
 const DELAY_MAX: i64 = 60 * SECOND;
+/// How often the times are triggered that have passed while earlier ones were.
+const TRIGGER_ROUNDS_MAX: usize = 10;
 
 /// Waits for a moment early in a second. Times without jitter are whole seconds, so none is due during the next requests.
-async fn between_times() {
+pub async fn between_times() {
     tokio::time::sleep(Duration::from_nanos((SECOND + SECOND / 20 - now() % SECOND).unsigned_abs())).await;
 }
 
-/// Ends the pause of a migration, and backfills the times that have passed during it.
+/// Ends the pause of a migration, and makes up for the times that have passed during it.
 async fn resume(server: &Server, id: &str) -> Result<(), Failed> {
     between_times().await;
     let Some(schedule) = describe(server, id).await? else { return Ok(()) };
@@ -34,6 +36,7 @@ async fn resume(server: &Server, id: &str) -> Result<(), Failed> {
         return patch(server, id, SchedulePatch { pause: schedule.state().notes, ..Default::default() }).await;
     }
     let taken_until = match schedule.info().buffer_size > 0 || schedule.hides_buffer(server) {
+        true if server.is_everstep() => triggers::kept_until(server, id, &schedule, pause.time).await?,
         true => scheduler::handled(server, id, pause.time - LAG_MAX, true).await?.unwrap_or(pause.time),
         false => pause.taken_until,
     };
@@ -47,9 +50,13 @@ async fn resume(server: &Server, id: &str) -> Result<(), Failed> {
         let (all, own) = (times(server, id, after, latest).await?, times(server, id, until, latest).await?);
         until = all.into_iter().find(|time| *time > until && !own.contains(time)).unwrap_or(until);
     }
-    let spans = Vec::from_iter(buffer::passed_over(&schedule).into_iter().chain([(after, until)]));
+    let mut spans = Vec::from_iter(buffer::passed_over(&schedule).into_iter().chain([(after, until)]));
     if state.limited_actions {
         return resume_with_limit(server, id, schedule, pause, spans).await;
+    }
+    let unpause = if state.notes.is_empty() { "Resumed by everstep".into() } else { state.notes };
+    if resume_by_triggers(server, id, &schedule, &unpause, &mut spans).await? {
+        return Ok(());
     }
     let may_lag = !server.is_everstep()
         && schedule.jitter() == 0
@@ -59,7 +66,6 @@ async fn resume(server: &Server, id: &str) -> Result<(), Failed> {
     if may_lag && !has_buffer {
         return resume_before_next_time(server, id, schedule, (after, until)).await;
     }
-    let unpause = if state.notes.is_empty() { "Resumed by everstep".into() } else { state.notes };
     let backfill_request =
         spans.into_iter().flat_map(|(after, until)| backfill(after, until).backfill_request).collect();
     patch(server, id, SchedulePatch { unpause, backfill_request, ..Default::default() }).await?;
@@ -72,6 +78,39 @@ async fn resume(server: &Server, id: &str) -> Result<(), Failed> {
         }
     }
     Ok(())
+}
+
+/// Triggers the times in `spans`, and resumes the schedule. Returns false if `spans` are left for a backfill.
+async fn resume_by_triggers(
+    server: &Server,
+    id: &str,
+    schedule: &Schedule,
+    unpause: &str,
+    spans: &mut Vec<(i64, i64)>,
+) -> Result<bool, Failed> {
+    // The times that wait already are dropped if the running workflow closes, so the note goes on naming them.
+    let waiting = schedule.pause.filter(|_| schedule.info().buffer_size > 0);
+    for _ in 0..TRIGGER_ROUNDS_MAX {
+        let Some(missed) = triggers::missed(server, id, schedule, spans).await? else { break };
+        if missed.len() <= 1 {
+            let last = match missed.first() {
+                Some(due) => triggers::trigger(server, id, schedule, *due).await?,
+                None => SchedulePatch::default(),
+            };
+            return patch(server, id, SchedulePatch { unpause: unpause.into(), ..last }).await.map(|()| true);
+        }
+        let mut time = spans.last().map_or(0, |(after, _)| *after);
+        for due in missed {
+            // Each trigger moves the note on, so that a command which is killed and run again does not repeat it.
+            time = time.max(due);
+            let pause = Pause { taken_until: waiting.map_or(time, |pause| pause.taken_until), time };
+            let trigger = triggers::trigger(server, id, schedule, due).await?;
+            patch(server, id, SchedulePatch { pause: pause.note(&schedule.state().notes), ..trigger }).await?;
+        }
+        between_times().await;
+        *spans = vec![(time, now())];
+    }
+    Ok(false)
 }
 
 /// Resumes a schedule with a limit of actions, which a backfill neither obeys nor counts against.
@@ -91,7 +130,14 @@ async fn resume_with_limit(
         let mut missed = times(server, id, after, until).await?;
         missed.truncate(usize::try_from(state.remaining_actions - info.buffer_size).unwrap_or_default());
         let Some(last) = missed.last() else { continue };
-        patch(server, id, backfill(after, *last)).await?;
+        match triggers::missed(server, id, &schedule, &[(after, *last)]).await? {
+            None => patch(server, id, backfill(after, *last)).await?,
+            Some(all) => {
+                for due in all {
+                    patch(server, id, triggers::trigger(server, id, &schedule, due).await?).await?;
+                }
+            }
+        }
         tokio::time::sleep(BACKFILL_TIME).await;
         // The overlap policy may have skipped some.
         let actions = |info: &ScheduleInfo| info.action_count + info.buffer_size;

@@ -1,0 +1,67 @@
+//! Makes up for the times of a migration's pause on an Everstep cluster.
+//!
+//! Any later pause there drops the actions of a backfill that still wait. It keeps those of a trigger, and a trigger can
+//! name the time that it stands for.
+
+use proto::temporal::api::enums::v1::ScheduleOverlapPolicy as Policy;
+use proto::temporal::api::schedule::v1::{SchedulePatch, TriggerImmediatelyRequest};
+use statemachine::schedule::WAITING_MAX;
+use statemachine::time::{timestamp, SECOND};
+
+use super::{times, Schedule};
+use crate::server::{Failed, Server};
+use crate::time_of;
+
+/// Returns the times in some spans that are to be triggered, or `None` if a backfill must take them.
+pub async fn missed(
+    server: &Server,
+    id: &str,
+    schedule: &Schedule,
+    spans: &[(i64, i64)],
+) -> Result<Option<Vec<i64>>, Failed> {
+    if !server.is_everstep() || schedule.waiting_times_max() == 0 {
+        return Ok(None);
+    }
+    let mut missed = Vec::new();
+    for (after, until) in spans {
+        missed.extend(times(server, id, *after, *until).await?);
+    }
+    if missed.len() + schedule.info().buffer_size as usize >= WAITING_MAX {
+        eprintln!("the schedule {id:?} is too far behind for its buffer, so a backfill catches up; a pause ends that");
+        return Ok(None);
+    }
+    if matches!(schedule.policies().overlap_policy(), Policy::CancelOther | Policy::TerminateOther) {
+        // Each of these times would stop the workflow of the one before.
+        missed.drain(..missed.len().saturating_sub(1));
+    }
+    Ok(Some(missed))
+}
+
+/// Returns the patch that takes the action of a time.
+pub async fn trigger(server: &Server, id: &str, schedule: &Schedule, due: i64) -> Result<SchedulePatch, Failed> {
+    // The workflow is named after the nominal time, a whole second. A list has the time only if it begins before that.
+    let (mut before, mut nominal) = (due.saturating_sub(schedule.jitter()).max(0) / SECOND - 1, due / SECOND);
+    while nominal - before > 1 {
+        let middle = before + (nominal - before) / 2;
+        match times(server, id, middle * SECOND, due).await?.is_empty() {
+            true => nominal = middle,
+            false => before = middle,
+        }
+    }
+    let trigger = TriggerImmediatelyRequest { scheduled_time: Some(timestamp(nominal * SECOND)), overlap_policy: 0 };
+    Ok(SchedulePatch { trigger_immediately: Some(trigger), ..Default::default() })
+}
+
+/// Returns the time until which a paused schedule has started its times or lets them wait, given that actions wait. Once its
+/// running workflow closes, it keeps only the triggered ones, which are the times that follow its last action.
+pub async fn kept_until(server: &Server, id: &str, schedule: &Schedule, paused: i64) -> Result<i64, Failed> {
+    let info = schedule.info();
+    let last = info.recent_actions.last().filter(|it| time_of(it.actual_time) > paused);
+    if let Some(last) = last.filter(|_| schedule.policies().overlap_policy() == Policy::BufferAll) {
+        let later = times(server, id, time_of(last.schedule_time), paused).await?;
+        if let Some(kept) = later.get((info.buffer_size as usize).saturating_sub(1)) {
+            return Ok(*kept);
+        }
+    }
+    super::before_delayed(server, id, schedule, paused).await
+}
