@@ -159,6 +159,13 @@ enum Step<R: Remote> {
         /// goes on, its activities run on both sides.
         #[arg(long)]
         workers_stop_together: bool,
+        /// Finish an import although running and waiting activities share a task queue. If a worker there is only too busy
+        /// to poll, it later runs the waiting ones on Temporal too.
+        #[arg(long)]
+        busy_workers_stopped: bool,
+        /// Finish an import although activities time out during the wait for Temporal's workers.
+        #[arg(long)]
+        let_activities_time_out: bool,
     },
     /// Compare both sides, run by run.
     Verify(Servers<R>),
@@ -222,12 +229,24 @@ async fn run<R: Remote>(step: Step<R>, direction: Direction) -> anyhow::Result<R
         Step::Check(servers) => servers.migration(direction, COPY_RATE).await?.check().await,
         Step::Copy(servers) => servers.migration(direction, COPY_RATE).await?.copy().await,
         Step::Verify(servers) => servers.migration(direction, COPY_RATE).await?.verify().await,
-        Step::Finish { servers, leave_refused, restart_activities, overlap_schedules, workers_stop_together } => {
-            servers
-                .migration(direction, FINISH_RATE)
-                .await?
-                .finish(Concessions { leave_refused, restart_activities, overlap_schedules, workers_stop_together })
-                .await
+        Step::Finish {
+            servers,
+            leave_refused,
+            restart_activities,
+            overlap_schedules,
+            workers_stop_together,
+            busy_workers_stopped,
+            let_activities_time_out,
+        } => {
+            let concessions = Concessions {
+                leave_refused,
+                restart_activities,
+                overlap_schedules,
+                workers_stop_together,
+                busy_workers_stopped,
+                let_activities_time_out,
+            };
+            servers.migration(direction, FINISH_RATE).await?.finish(concessions).await
         }
         Step::Undo { servers, force: true, confirm } => {
             let source = servers.source(direction, COPY_RATE).await?;

@@ -9,6 +9,7 @@
 //! The client keeps no state. Every step finds out from the two servers what is left to do, so a command can be killed at
 //! any moment and run again.
 
+mod activities;
 mod callbacks;
 mod concurrency;
 mod decoded_payloads;
@@ -57,6 +58,10 @@ pub struct Concessions {
     pub overlap_schedules: bool,
     /// An import does not wait for the other workers of a process whose workflow worker has stopped.
     pub workers_stop_together: bool,
+    /// An import takes the workers of running activities for stopped, although they may only have no free slot.
+    pub busy_workers_stopped: bool,
+    /// An import waits for workers although activities time out meanwhile.
+    pub let_activities_time_out: bool,
 }
 
 /// The two servers of a migration.

@@ -22,7 +22,7 @@ use statemachine::time::nanos_or_zero;
 use super::progress::Progress;
 use super::report::{Problem, Report};
 use super::runs::{self, Described};
-use super::schedules::{self, Schedule};
+use super::schedules::{self, given_up, Schedule};
 use super::server::Failed;
 use super::{callbacks, endpoints, events, now, settings, standalone, time_of, to_temporal, Migration};
 use crate::references::References;
@@ -380,6 +380,7 @@ async fn compare_the_rest(migration: &Migration, phase: Phase, report: &mut Repo
         return Ok(());
     }
     endpoints::verify(migration, phase != Phase::Copying, report).await?;
+    let given_up = if phase == Phase::Copying { Default::default() } else { given_up::recorded(target).await? };
     for id in schedules::ids(source).await? {
         let Some(original) = schedules::describe(source, &id).await? else { continue };
         match schedules::describe(target, &id).await? {
@@ -394,6 +395,7 @@ async fn compare_the_rest(migration: &Migration, phase: Phase, report: &mut Repo
             {
                 report.problem(Problem::new("schedule", &id, "it was updated at the source after the hand-over"));
             }
+            Some(_) if given_up.contains(&id) => report.problem(given_up::problem(&id)),
             Some(_) if matches!(phase, Phase::Finished(cut) if schedules::has_late_actions(source, &id, &original, cut).await?) =>
             {
                 report.problem(Problem::new("schedule", &id, "the target lacks a trigger or a backfill"));

@@ -2,12 +2,13 @@
 //!
 //! Temporal lists a worker for five minutes after its last poll, and an idle worker polls only about once a minute. So a
 //! listed worker may or may not be there. A query settles that within seconds: a workflow worker that is there takes it,
-//! and polls again. Other workers are known to be gone only when their poll would have ended.
+//! and polls again. Other workers are known to be gone only when their poll would have ended. A worker without a free slot
+//! does not poll at all, so only the operator can vouch for it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use anyhow::bail;
+use anyhow::{bail, ensure};
 use futures::{StreamExt, TryStreamExt};
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::enums::v1::{TaskQueueType, WorkerVersioningMode};
@@ -19,52 +20,64 @@ use proto::temporal::api::workflowservice::v1::{
 use statemachine::time::SECOND;
 use tonic::Code;
 
+use super::activities::Activities;
 use super::server::{Failed, Server};
-use super::{now, runs, settings, time_of};
+use super::{now, runs, settings, time_of, Concessions};
 
 /// Longest time between two polls of an idle worker.
 pub const POLL_INTERVAL_MAX: i64 = 72 * SECOND;
+/// The time from the end of a wait for workers until the target can take an activity's result.
+const HAND_OVER_TIME: i64 = 10 * SECOND;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(4);
 /// Number of a queue's runs among which one is sought that can be queried.
 const CANDIDATES: i32 = 20;
 
-/// The task queues whose workers could move a namespace's runs.
-#[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub struct Queues(BTreeSet<(TaskQueueType, String)>);
+/// The task queues whose workers could move a namespace's runs, and the activities that are pending on them.
+#[derive(Debug, Default, Clone)]
+pub struct Queues {
+    names: BTreeSet<(TaskQueueType, String)>,
+    pub activities: Activities,
+}
 
 impl Queues {
     pub fn add(&mut self, kind: TaskQueueType, name: &str) {
-        self.0.insert((kind, name.into()));
+        self.names.insert((kind, name.into()));
     }
 
     pub fn contains(&self, name: &str) -> bool {
-        [TaskQueueType::Workflow, TaskQueueType::Activity].iter().any(|kind| self.0.contains(&(*kind, name.into())))
+        [TaskQueueType::Workflow, TaskQueueType::Activity].iter().any(|kind| self.names.contains(&(*kind, name.into())))
     }
 
     pub fn merge(&mut self, other: Self) {
-        self.0.extend(other.0);
+        self.names.extend(other.names);
+        self.activities.merge(other.activities);
     }
 }
+
+/// A worker that Temporal lists, with the type and the name of its task queue.
+pub type Poller = (TaskQueueType, String, PollerInfo);
 
 /// Watches a server's workers from a moment on.
 pub struct Watch<'s> {
     server: &'s Server,
     began: i64,
-    /// The operator's word that workers with the same identity, which is that of their process, have stopped together.
-    stop_together: bool,
+    concessions: Concessions,
+    /// All task queues that the watch has been given.
+    watched: BTreeSet<(TaskQueueType, String)>,
     /// The identities of workflow workers that have not taken a query, each with its task queues.
     gone: BTreeMap<String, BTreeSet<String>>,
     queried: BTreeSet<String>,
 }
 
 impl<'s> Watch<'s> {
-    pub fn new(server: &'s Server, began: i64, stop_together: bool) -> Self {
-        Self { server, began, stop_together, gone: BTreeMap::new(), queried: BTreeSet::new() }
+    pub fn new(server: &'s Server, began: i64, concessions: Concessions) -> Self {
+        Self { server, began, concessions, watched: BTreeSet::new(), gone: BTreeMap::new(), queried: BTreeSet::new() }
     }
 
-    /// Returns once the queues' workers are known to have been gone since the watch began, and fails if one has polled.
-    pub async fn require_none(&mut self, queues: &Queues) -> anyhow::Result<()> {
-        let doubtful = self.doubtful(queues).await?;
+    /// Adds queues to the watch, and fails if a worker shows itself within seconds. Returns those that may still be there.
+    pub async fn probe(&mut self, queues: &Queues) -> anyhow::Result<Vec<Poller>> {
+        self.watched.extend(queues.names.iter().cloned());
+        let doubtful = self.doubtful().await?;
         let to_query: BTreeSet<_> = doubtful
             .iter()
             .filter(|(kind, ..)| *kind == TaskQueueType::Workflow)
@@ -81,46 +94,87 @@ impl<'s> Watch<'s> {
             }
         }
         self.queried.extend(to_query.iter().cloned());
-        let doubtful = if doubtful.is_empty() { doubtful } else { self.doubtful(queues).await? };
-        if let Some((_, name, poller)) = doubtful.iter().max_by_key(|(.., poller)| time_of(poller.last_access_time)) {
-            let wait = Duration::from_nanos(
-                (time_of(poller.last_access_time) + POLL_INTERVAL_MAX - now()).max(0).unsigned_abs(),
+        if doubtful.is_empty() {
+            return Ok(doubtful);
+        }
+        self.doubtful().await
+    }
+
+    /// Returns once the workers are known to have been gone since the watch began. Fails if one has polled or may only be
+    /// busy, and if an activity would time out before that is known.
+    pub async fn require_none(&mut self, queues: &Queues) -> anyhow::Result<()> {
+        let (mut doubtful, activities) = (self.probe(queues).await?, &queues.activities);
+        self.require_none_busy(activities)?;
+        let harmed = |doubtful: &[Poller]| {
+            activities.timing_out_before(doubtful.iter().map(next_poll_before).max()? + HAND_OVER_TIME)
+        };
+        if harmed(&doubtful).is_some() {
+            // No activity is sacrificed to wait for a worker that can get no task.
+            doubtful.retain(|(kind, name, poller)| {
+                *kind != TaskQueueType::Activity
+                    || !activities.has_nothing_for(name, &poller.identity, time_of(poller.last_access_time))
+            });
+        }
+        let Some(last @ (_, name, poller)) = doubtful.iter().max_by_key(|it| next_poll_before(it)) else {
+            return Ok(());
+        };
+        let wait = Duration::from_nanos((next_poll_before(last) - now()).max(0).unsigned_abs());
+        let purpose = format!("to see whether the worker {:?} polls the task queue {name:?} again", poller.identity);
+        if let Some(activity) = harmed(&doubtful).filter(|_| !self.concessions.let_activities_time_out) {
+            bail!(
+                "{activity} would time out in the wait of {} s {purpose}: let it end first, shorten the wait with \
+                 --workers-stop-together, or pass --let-activities-time-out",
+                wait.as_secs()
             );
-            eprintln!(
-                "waiting {} s to see whether the worker {:?} polls the task queue {name:?} again",
-                wait.as_secs(),
-                poller.identity
+        }
+        eprintln!("waiting {} s {purpose}", wait.as_secs());
+        tokio::time::sleep(wait).await;
+        self.doubtful().await.map(drop)
+    }
+
+    /// Fails if a worker that does not poll may take a waiting activity once it has a free slot.
+    fn require_none_busy(&self, activities: &Activities) -> anyhow::Result<()> {
+        let Concessions { workers_stop_together, busy_workers_stopped, .. } = self.concessions;
+        for (worker, queue, activity) in activities.busy_workers() {
+            ensure!(
+                busy_workers_stopped || (workers_stop_together && self.gone.contains_key(worker)),
+                "the worker {worker:?} may still be busy with {activity}, and would then run the activities that wait on \
+                 the task queue {queue:?} at {} too: let that activity end, or make sure that all workers of running \
+                 activities have stopped and pass --busy-workers-stopped",
+                self.server
             );
-            tokio::time::sleep(wait).await;
-            self.doubtful(queues).await?;
         }
         Ok(())
     }
 
     /// Returns the pollers that may still be there. Fails if one has polled since the watch began.
-    async fn doubtful(&self, queues: &Queues) -> anyhow::Result<Vec<(TaskQueueType, String, PollerInfo)>> {
-        let asked = now();
-        let described = futures::stream::iter(&queues.0).map(|(kind, name)| async move {
-            Ok::<_, Failed>((*kind, name, settings::describe_queue(self.server, name, *kind).await?.pollers))
-        });
-        let mut described = described.buffer_unordered(runs::CONCURRENCY);
-        let mut doubtful = Vec::new();
-        while let Some((kind, name, pollers)) = described.try_next().await? {
-            for poller in pollers {
-                let last = time_of(poller.last_access_time);
-                if last > self.began {
-                    bail!("the worker {:?} still polls the task queue {name:?} at {}", poller.identity, self.server);
-                }
-                let is_gone = self.gone.get(&poller.identity).is_some_and(|queues| {
-                    self.stop_together || (takes_queries(kind, &poller) && queues.contains(name))
-                });
-                if last + POLL_INTERVAL_MAX > asked && !is_gone {
-                    doubtful.push((kind, name.clone(), poller));
-                }
-            }
+    async fn doubtful(&self) -> anyhow::Result<Vec<Poller>> {
+        let (asked, mut pollers) = (now(), pollers(self.server, &self.watched).await?);
+        if let Some((_, name, poller)) = pollers.iter().find(|(.., it)| time_of(it.last_access_time) > self.began) {
+            bail!("the worker {:?} still polls the task queue {name:?} at {}", poller.identity, self.server);
         }
-        Ok(doubtful)
+        pollers.retain(|poller| next_poll_before(poller) > asked);
+        pollers.retain(|(kind, name, poller)| {
+            !self.gone.get(&poller.identity).is_some_and(|queues| {
+                self.concessions.workers_stop_together || (takes_queries(*kind, poller) && queues.contains(name))
+            })
+        });
+        Ok(pollers)
     }
+}
+
+/// Returns the time before which a worker polls again, if it is there and has a free slot.
+fn next_poll_before((.., poller): &Poller) -> i64 {
+    time_of(poller.last_access_time) + POLL_INTERVAL_MAX
+}
+
+/// Returns the listed workers of some task queues.
+async fn pollers(server: &Server, queues: &BTreeSet<(TaskQueueType, String)>) -> Result<Vec<Poller>, Failed> {
+    let described = futures::stream::iter(queues).map(|(kind, name)| async move {
+        let pollers = settings::describe_queue(server, name, *kind).await?.pollers;
+        Ok::<_, Failed>(Vec::from_iter(pollers.into_iter().map(|poller| (*kind, name.clone(), poller))))
+    });
+    described.buffer_unordered(runs::CONCURRENCY).try_concat().await
 }
 
 fn takes_queries(kind: TaskQueueType, poller: &PollerInfo) -> bool {
@@ -138,8 +192,8 @@ fn is_versioned(poller: &PollerInfo) -> bool {
 
 /// Returns a present worker of which no query could tell that it has stopped, with its queue.
 pub async fn slow_to_rule_out(server: &Server, queues: &Queues) -> anyhow::Result<Option<(String, String)>> {
-    let mut asked = BTreeSet::new();
-    for (kind, queue, poller) in Watch::new(server, i64::MAX, false).doubtful(queues).await? {
+    let (mut asked, listed) = (BTreeSet::new(), pollers(server, &queues.names).await?);
+    for (kind, queue, poller) in listed.into_iter().filter(|poller| next_poll_before(poller) > now()) {
         if !takes_queries(kind, &poller)
             || (asked.insert(queue.clone()) && run_to_query(server, &queue).await?.is_none())
         {

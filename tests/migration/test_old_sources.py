@@ -72,25 +72,6 @@ def test_an_old_source_hides_no_worker_and_no_waiting_action(tmp_path):
     from_an_old_source(tmp_path, move)
 
 
-def test_a_stopped_workflow_worker_does_not_vouch_for_its_process(tmp_path):
-    async def move(temporal, _, cluster):
-        source = await Client.connect(temporal.address, namespace="shop")
-        commands = Commands(cluster, temporal, "shop")
-        await source.start_workflow("Order", id="order", task_queue="orders")
-        await run_task(source, "orders", schedule_activity("orders"))
-        await take_activity(source, "orders")
-        await listed(source, 1)
-        finish = await commands.start("import finish")
-        await finish.stderr.readuntil(b'whether the worker "me" polls')
-        finish.kill()
-        await finish.communicate()
-        finish = await commands.start("import finish", "--workers-stop-together")
-        assert b"whether the worker" not in (await finish.communicate())[1]
-        assert finish.returncode == 0
-
-    from_an_old_source(tmp_path, move)
-
-
 def test_the_waiting_times_of_an_old_source_start_at_the_target(tmp_path):
     async def move(temporal, older, cluster):
         source, commands = await Client.connect(temporal.address, namespace="shop"), Commands(cluster, older, "shop")

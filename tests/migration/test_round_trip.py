@@ -138,7 +138,9 @@ async def move_to_everstep(application, temporal, cluster):
     assert "still" in await commands.run("import finish", code=1)
     await application.order()
     await application.point_at(cluster)
-    await with_kills(commands, cluster, "import finish", "--workers-stop-together", within=(5, 7))
+    # A task that was lost with a stopping worker counts as running, and has to time out.
+    stopped = ["--workers-stop-together", "--busy-workers-stopped", "--let-activities-time-out"]
+    await with_kills(commands, cluster, "import finish", *stopped, within=(5, 7))
     await commands.run("import verify")
 
 

@@ -4,6 +4,7 @@
 //! note. So nothing is lost if the command is killed.
 
 mod buffer;
+pub mod given_up;
 mod resume;
 mod scheduler;
 mod triggers;

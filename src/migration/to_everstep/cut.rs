@@ -19,11 +19,15 @@ use statemachine::tables::id_bytes;
 use tokio::time::{sleep, sleep_until, Instant};
 
 use super::run::{Copier, Outcome};
-use super::{begin, claim, copier, namespace, require_movable, rewind, standalone, standing, with_copies, Standing};
+use super::{
+    begin, claim, copier, namespace, record_given_up, require_movable, rewind, standalone, standing, with_copies,
+    Standing,
+};
 use crate::lists::Pages;
 use crate::progress::Progress;
 use crate::references::References;
 use crate::report::{Problem, Report};
+use crate::schedules::given_up;
 use crate::server::Server;
 use crate::settings::{self, Names};
 use crate::workers::{Queues, Watch};
@@ -122,7 +126,8 @@ async fn prepare(
     let migration = &copier.migration;
     let (source, target) = (&migration.source, &migration.target);
     let mut watch = (!migration.source.is_everstep())
-        .then(|| Watch::new(source, copier.quiet_since.unwrap_or_default(), concessions.workers_stop_together));
+        .then(|| Watch::new(source, copier.quiet_since.unwrap_or_default(), concessions));
+    let mut before_pause = Report::default();
     let quiet_until = Instant::now() + QUIET_TIME;
     if let Some(watch) = &mut watch {
         rewind::remove_lost(copier, report).await?;
@@ -135,12 +140,19 @@ async fn prepare(
         let mut queues = Queues::default();
         let copies = runs::listed(target, target.open_runs_query().await?);
         copies.map_ok(|run| queues.add(TaskQueueType::Workflow, &run.task_queue)).try_collect::<()>().await?;
-        watch.require_none(&queues).await?;
+        // A long wait is left until the pass has shown which activities would time out in it.
+        watch.probe(&queues).await?;
         sleep_until(quiet_until).await;
     } else {
         owner::seal(source, copier.epoch.unwrap_or_default(), false).await?;
         let (rewound, ()) = tokio::join!(rewind::remove_lost(copier, report), sleep(SEALING_TIME));
         rewound?;
+        before_pause = given_up::before_pause(migration).await?;
+        if before_pause.problem_count > 0 && !concessions.leave_refused {
+            given_up::add_to(report, before_pause.problems);
+            return Ok(false);
+        }
+        record_given_up(migration, &before_pause).await?;
     }
     let mut found = last_pass(copier, copied_until, report).await?;
     if let Some(watch) = &mut watch {
@@ -153,6 +165,7 @@ async fn prepare(
             watch.require_none(&found.queues).await?;
         }
     }
+    given_up::add_to(report, before_pause.problems);
     let Found { mut names, queues, refused_closed, .. } = found;
     settings::copy_search_attributes(migration, &names, report).await?;
     namespace::copy_deployments(copier, &mut names, report).await?;
@@ -165,7 +178,11 @@ async fn prepare(
             "the target keeps about {extra} closed runs that the source has deleted since the last `copy`"
         ));
     }
-    Ok(report.problem_count == refused_closed || concessions.leave_refused)
+    let may_finish = report.problem_count == refused_closed || concessions.leave_refused;
+    if may_finish {
+        record_given_up(migration, report).await?;
+    }
+    Ok(may_finish)
 }
 
 /// Reads everything that is open on either side, or has closed since `copied_until`.

@@ -3,7 +3,7 @@
 use statemachine::time::SECOND;
 
 use super::{Copied, FINISH_RATE};
-use crate::{runs, workers, Report, Server};
+use crate::{now, runs, workers, Report, Server};
 
 /// The part of the pause that does not depend on the number of runs: the last workflow tasks time out.
 const PAUSE_SECONDS_MIN: i64 = 12;
@@ -21,6 +21,12 @@ pub(super) async fn report(source: &Server, found: &Copied, report: &mut Report)
         let wait = workers::POLL_INTERVAL_MAX / SECOND;
         report.note(format!("the pause includes {wait} s to make sure that workers like {worker:?} on the task queue {queue:?} have stopped; stop them that much earlier, and it takes {pause} s; if their processes also run workflows, see `finish --workers-stop-together`"));
         pause = pause.max(wait) + pass;
+        if let Some(activity) = found.queues.activities.timing_out_before(now() + pause * SECOND) {
+            report.note(format!("`finish` stops if an activity would time out in that wait, as {activity} would now; see --let-activities-time-out"));
+        }
+    }
+    if let Some((_, queue, _)) = found.queues.activities.busy_workers().next().filter(|_| !source.is_everstep()) {
+        report.note(format!("`finish` stops if running and waiting activities share a task queue, as on {queue:?} now, because a worker without a free slot looks stopped; see --busy-workers-stopped"));
     }
     report.count("expected_pause_seconds", pause);
     report.note(format!("clients that call more than {PATIENCE_SECONDS} to 20 s before the pause ends get the error Unavailable with their SDK's defaults, and must call again; the pause begins when the first client is pointed at the target"));

@@ -9,6 +9,7 @@ mod rewind;
 mod run;
 mod standalone;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,6 +35,7 @@ use super::settings::{self, Names};
 use super::{endpoints, name_is_taken, now, owner, runs, Migration};
 use crate::lists::Pages;
 use crate::references::References;
+use crate::schedules::given_up;
 use crate::workers::Queues;
 use crate::{dropped, schedules, version};
 
@@ -141,8 +143,25 @@ async fn copier(
 
 /// Creates the target's namespace, or brings its settings up to date.
 async fn begin(migration: &Migration) -> anyhow::Result<state::Namespace> {
+    put_namespace(migration, &given_up::recorded(&migration.target).await?).await
+}
+
+/// Records the schedules that a report names at the target, in place of those of an earlier `finish`.
+async fn record_given_up(migration: &Migration, report: &Report) -> anyhow::Result<()> {
+    let named = given_up::named_in(report);
+    if named != given_up::recorded(&migration.target).await? {
+        put_namespace(migration, &named).await?;
+    }
+    Ok(())
+}
+
+async fn put_namespace(migration: &Migration, schedules: &BTreeSet<String>) -> anyhow::Result<state::Namespace> {
     let (mut info, config) = (migration.namespace.namespace_info.clone(), migration.namespace.config.clone());
-    info.get_or_insert_default().data.retain(|key, _| !key.starts_with(owner::KEY_PREFIX));
+    let data = &mut info.get_or_insert_default().data;
+    data.retain(|key, _| !key.starts_with(owner::KEY_PREFIX));
+    if !schedules.is_empty() {
+        data.insert(given_up::KEY.into(), given_up::value(schedules));
+    }
     let begun =
         migration.target.change_import(0, Kind::BeginImport(BeginImport { info, config, history_files: false })).await;
     begun.context("cannot create the namespace")
@@ -284,7 +303,7 @@ impl Copied {
             let (copier, is_final) = (copier.clone(), copy.as_ref().is_some_and(|copy| copier.is_final(copy)));
             async move { Ok((if is_final { None } else { Some(copier.run(&run, copy).await?) }, run)) }
         });
-        let mut needed = std::collections::BTreeMap::new();
+        let mut needed = BTreeMap::new();
         while let Some((outcome, run)) = outcomes.try_next().await? {
             progress.advance();
             match outcome {

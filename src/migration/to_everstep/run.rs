@@ -15,6 +15,7 @@ use statemachine::time::{MINUTE, SECOND};
 use tokio::time::Instant;
 
 use super::parts::{parts, State, Trial};
+use crate::activities::Attempt;
 use crate::limits::{self, Excess};
 use crate::references::References;
 use crate::runs::{self, Described};
@@ -103,7 +104,9 @@ impl Copier {
             let Some(described) = runs::describe(&self.migration.source, run).await? else { return Ok(None) };
             is_open = described.is_open();
             let read = Read { describing: began.elapsed(), ..self.summary(&described) };
-            self.copy(&described, known, read).await
+            let Some(mut read) = self.copy(&described, known, read).await? else { return Ok(None) };
+            self.add_attempts(&described, &mut read).await?;
+            Ok::<_, Stop>(Some(read))
         };
         match copied.await {
             Ok(Some(read)) => Ok(Outcome::Read(read.into())),
@@ -152,6 +155,25 @@ impl Copier {
         }
         read.is_in_use = self.quiet_since.is_some_and(|since| worked.into_iter().any(|time| time_of(time) > since));
         read
+    }
+
+    /// Notes the pending activities of a run that has just been copied.
+    async fn add_attempts(&self, run: &Described, read: &mut Read) -> Result<(), Failed> {
+        let (pending, migration) = (&run.rest.pending_activities, &self.migration);
+        if !run.is_open() || migration.source.is_everstep() {
+            return Ok(());
+        }
+        // Temporal tells their options only from 1.28 on. The copy has them from the history.
+        let copy = match self.quiet_since.is_some() && pending.iter().any(|it| it.activity_options.is_none()) {
+            true => runs::describe(&migration.target, &run.execution).await?,
+            false => None,
+        };
+        for info in copy.as_ref().map_or(pending, |copy| &copy.rest.pending_activities) {
+            if info.activity_options.is_some() {
+                read.queues.activities.add(Attempt::of_workflow(&run.execution.workflow_id, info));
+            }
+        }
+        Ok(())
     }
 
     async fn copy(&self, run: &Described, known: Option<CopiedRun>, mut read: Read) -> Result<Option<Read>, Stop> {

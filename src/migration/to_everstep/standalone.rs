@@ -14,6 +14,7 @@ use proto::temporal::api::enums::v1::{CallbackState, TaskQueueType};
 use statemachine::migration::standalone::identify;
 
 use super::run::Copier;
+use crate::activities::Attempt;
 use crate::progress::Progress;
 use crate::report::Report;
 use crate::server::Failed;
@@ -111,6 +112,7 @@ impl Found {
             self.names.add_queue(&attempt.task_queue);
             if row.close_time == 0 {
                 self.queues.add(TaskQueueType::Activity, &attempt.task_queue);
+                self.queues.activities.add(Attempt::of_standalone(&row.activity_id, attempt));
             }
         }
     }

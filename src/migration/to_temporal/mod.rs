@@ -30,7 +30,7 @@ use tonic::Code;
 use self::run::{Exported, Target};
 use super::progress::Progress;
 use super::report::{Problem, Report};
-use super::schedules::Pause;
+use super::schedules::{given_up, Pause};
 use super::settings::{self, refusal, Names};
 use super::to_everstep::SEALING_TIME;
 use super::{endpoints, name_is_taken, now, owner, rfc3339, runs, schedules, standalone, Concessions, Migration};
@@ -125,7 +125,7 @@ pub(super) async fn check(migration: &Arc<Migration>) -> anyhow::Result<Report> 
     owner::require_no_other(migration, find(migration).await?.as_ref().map(Created::successor)).await?;
     let mut report = Report::default();
     survey::obstacle_of_target(&migration.target).await.into_iter().for_each(|obstacle| report.problem(obstacle));
-    let wait = trial::all(migration, "", None, &mut report).await?;
+    let wait = trial::all(migration, "", None, &mut report).await?.wait;
     survey::open_runs(migration, wait, &mut report).await?.add_notes(&mut report);
     report.count("closed_runs", migration.source.count_runs("").await? - report.counted("open_runs"));
 
@@ -250,6 +250,8 @@ pub(super) async fn finish(migration: &Arc<Migration>, concessions: Concessions)
     // The export finds the other problems again.
     report.problems.retain(|problem| problem.kind == "schedule");
     report = Report { problem_count: report.problems.len(), counts: Default::default(), ..report };
+    // An interrupted `finish` may have made the cut.
+    given_up::add_to(&mut report, given_up::recorded(&migration.target).await?.iter().map(|id| given_up::problem(id)));
     let [from, lately, at] = [created.copied_until, cut - MESSAGE_TIME, cut].map(rfc3339);
     // Temporal tells the parent and the children of a closed run as soon as it has that run. Only the runs that have closed
     // lately must reach them.
@@ -295,19 +297,18 @@ async fn prepare(
     let (source, target) = (&migration.source, &migration.target);
     let (successor, unsent) =
         (created.successor(), format!("CloseTime IS NULL OR CloseTime >= '{}'", rfc3339(created.copied_until)));
-    let wait = trial::all(migration, &unsent, Some(created.target.clone()), report).await?;
+    let trial::Tried { wait, overlapping } =
+        trial::all(migration, &unsent, Some(created.target.clone()), report).await?;
     if report.problem_count > 0 && !concessions.leave_refused {
         return Ok(None);
     }
     // A refusal here leaves the schedules untouched. A workflow can still start until they are paused.
-    refuse_overlaps(source, concessions).await?;
+    refuse_overlap(overlapping, concessions)?;
     crate::dropped::report(migration, &Default::default(), &Default::default(), report).await?;
     deployments::register_versions(migration, report).await?;
     owner::seal(source, successor, false).await?;
-    for id in schedules::ids(source).await? {
-        if let Some(schedule) = schedules::pause(source, &id).await? {
-            trial::report_waiting_actions(source, &id, &schedule, report).await?;
-        }
+    if !pause_schedules(migration, concessions, report).await? {
+        return Ok(None);
     }
     sleep(SEALING_TIME).await;
     let survey = survey::settled_runs(migration, wait, report).await?;
@@ -318,7 +319,9 @@ async fn prepare(
             survey.running_activities
         );
     }
-    refuse_overlaps(source, concessions).await?;
+    if !concessions.overlap_schedules {
+        refuse_overlap(first_overlapping(source).await?, concessions)?;
+    }
     survey.add_notes(report);
     standalone::report_unmoved(source, report).await?;
     endpoints::check(migration, report).await?;
@@ -336,25 +339,56 @@ async fn prepare(
     if report.problem_count > 0 && !concessions.leave_refused {
         return Ok(None);
     }
+    record_given_up(migration, report).await?;
     sleep(SEALING_TIME).await;
     let cut = owner::seal(source, successor, true).await?;
     record(migration, CUT_KEY, cut).await?;
     Ok(Some(cut))
 }
 
-/// Fails if Temporal could break a schedule's overlap policy, because it will not know of the schedule's running workflow.
-async fn refuse_overlaps(source: &crate::Server, concessions: Concessions) -> anyhow::Result<()> {
-    if concessions.overlap_schedules {
-        return Ok(());
+/// Pauses the schedules, and reports those whose waiting actions do not move. Returns false, without having paused any, if
+/// the pause itself could drop actions that the operator has not given up.
+async fn pause_schedules(migration: &Migration, concessions: Concessions, report: &mut Report) -> anyhow::Result<bool> {
+    let (source, before) = (&migration.source, given_up::before_pause(migration).await?);
+    let may_pause = before.problem_count == 0 || concessions.leave_refused;
+    if may_pause {
+        record_given_up(migration, &before).await?;
+        for id in schedules::ids(source).await? {
+            if let Some(schedule) = schedules::pause(source, &id).await? {
+                trial::report_waiting_actions(source, &id, &schedule, report).await?;
+            }
+        }
     }
-    for id in schedules::ids(source).await? {
-        ensure!(
-            !schedules::describe(source, &id).await?.is_some_and(|schedule| schedule.runs_exclusively()),
-            "the schedule {id:?} has a running workflow, and Temporal would start the next one beside it: let that \
-             workflow close, or pass --overlap-schedules; `check` names all such schedules"
-        );
+    given_up::add_to(report, before.problems);
+    Ok(may_pause)
+}
+
+/// Records the schedules that a report names at the target, in place of those of an earlier `finish`.
+async fn record_given_up(migration: &Migration, report: &Report) -> anyhow::Result<()> {
+    let named = given_up::named_in(report);
+    if named != given_up::recorded(&migration.target).await? {
+        owner::put_data(&migration.target, given_up::KEY, given_up::value(&named)).await?;
     }
     Ok(())
+}
+
+/// Returns a schedule with a running workflow beside which its overlap policy allows no other.
+async fn first_overlapping(source: &crate::Server) -> anyhow::Result<Option<String>> {
+    for id in schedules::ids(source).await? {
+        if schedules::describe(source, &id).await?.is_some_and(|schedule| schedule.runs_exclusively()) {
+            return Ok(Some(id));
+        }
+    }
+    Ok(None)
+}
+
+/// Fails for such a schedule, because Temporal will not know of its running workflow.
+fn refuse_overlap(schedule: Option<String>, concessions: Concessions) -> anyhow::Result<()> {
+    let Some(id) = schedule.filter(|_| !concessions.overlap_schedules) else { return Ok(()) };
+    bail!(
+        "the schedule {id:?} has a running workflow, and Temporal would start the next one beside it: let that workflow \
+         close, or pass --overlap-schedules; `check` names all such schedules"
+    )
 }
 
 /// Creates each schedule as a migration has paused it, and then resumes them, which backfills the times of the pause.

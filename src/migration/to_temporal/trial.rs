@@ -38,14 +38,21 @@ struct Trial {
     blob_bytes: Option<usize>,
 }
 
+pub struct Tried {
+    /// The time for which an activity must be able to wait during the export.
+    pub wait: i64,
+    /// A schedule with a running workflow beside which its overlap policy allows no other.
+    pub overlapping: Option<String>,
+}
+
 /// Tries the schedules, and the runs that match a query. With a `target`, Temporal itself rebuilds each open run, without
-/// creating it. Returns the time for which an activity must be able to wait during the export.
+/// creating it.
 pub async fn all(
     migration: &Arc<Migration>,
     query: &str,
     target: Option<Target>,
     report: &mut Report,
-) -> anyhow::Result<i64> {
+) -> anyhow::Result<Tried> {
     let source = &migration.source;
     let described = match migration.target.describe_namespace().await? {
         None => {
@@ -82,9 +89,11 @@ pub async fn all(
             Err(reason) => report.problem(Problem::of_run(&run, reason)),
         }
     }
+    let mut overlapping = None;
     for id in schedules::ids(source).await? {
         let Some(schedule) = schedules::describe(source, &id).await? else { continue };
         if schedule.runs_exclusively() {
+            overlapping.get_or_insert_with(|| id.clone());
             let risk = "Temporal starts the next one beside it, whatever the overlap policy";
             report
                 .note(format!("the schedule {id:?} has a running workflow, and {risk} (`finish --overlap-schedules`)"));
@@ -105,7 +114,7 @@ pub async fn all(
         let reason = unknown.or_else(|| is_large.then(|| "it exceeds Temporal's limit.blobSize.error".into()));
         reason.into_iter().for_each(|reason| report.problem(Problem::new("schedule", &id, reason)));
     }
-    Ok(WORKERS_TIME + (now() - began) / count.max(1) * in_pause * EXPORT_FACTOR)
+    Ok(Tried { wait: WORKERS_TIME + (now() - began) / count.max(1) * in_pause * EXPORT_FACTOR, overlapping })
 }
 
 /// Reports a schedule whose waiting actions a backfill on Temporal would not bring back as they are.

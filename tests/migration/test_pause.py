@@ -1,0 +1,191 @@
+"""What the pause of `finish` must not cost. The cases mostly wait, so they run at once, each in its own namespace."""
+
+import asyncio
+import itertools
+from datetime import UTC, datetime, timedelta
+
+from by_hand import COMPLETE, run_task, schedule_activity, take_activity
+from older import Older
+from servers import Commands, Everstep, Temporal, eventually
+from temporalio import client as sdk
+from temporalio.client import Client
+from temporalio.client import ScheduleOverlapPolicy as Overlap
+
+BRIEF = {"start_to_close_timeout": {"seconds": 70}}
+
+
+def namespaces(cases):
+    return [flag for case in cases for flag in ("--namespace", case.__name__)]
+
+
+async def run_at_once(source, own, cases_by_server):
+    """Gives each case a client of the source, and the commands for the own cluster and its other server."""
+    async with asyncio.TaskGroup() as group:
+        for other, cases in cases_by_server.items():
+            for case in cases:
+                client = await Client.connect(source.address, namespace=case.__name__)
+                group.create_task(case(client, Commands(own, other, case.__name__)))
+
+
+async def run_activity(source, *activities, identity=""):
+    """Lets a workflow schedule activities on the queue "orders", starts one, and returns its token."""
+    await source.start_workflow("Order", id="order", task_queue="orders")
+    await run_task(source, "orders", *activities, identity=identity)
+
+    async def is_listed():
+        return (await source.count_workflows()).count > 0
+
+    await eventually(is_listed)
+    return (await take_activity(source, "orders")).task_token
+
+
+async def waits_for_the_worker(commands, *flags):
+    finish = await commands.start("import finish", *flags)
+    await finish.stderr.readuntil(b"waiting ")
+    assert b'whether the worker "me" polls' in await finish.stderr.readline()
+    finish.kill()
+    await finish.communicate()
+
+
+async def a_busy_worker_is_not_taken_for_stopped(source, commands):
+    await run_activity(source, schedule_activity("orders"), schedule_activity("orders", activity_id="2"))
+    refusal = await commands.run("import finish", "--workers-stop-together", code=1)
+    assert 'the worker "me" may still be busy' in refusal
+    await waits_for_the_worker(commands, "--busy-workers-stopped")
+
+
+async def an_old_source_hides_no_busy_worker(source, commands):
+    await a_busy_worker_is_not_taken_for_stopped(source, commands)
+
+
+async def a_worker_may_be_busy_with_an_attempt_that_has_timed_out(source, commands):
+    await run_activity(source, schedule_activity("orders", start_to_close_timeout={"seconds": 1}))
+    assert "may still be busy" in await commands.run("import finish", code=1)
+    assert "--busy-workers-stopped" in " ".join((await commands.run("import check"))["notes"])
+
+
+async def a_stopped_workflow_worker_does_not_vouch_for_its_process(source, commands):
+    await run_activity(source, schedule_activity("orders"), identity="me")
+    await waits_for_the_worker(commands)
+    finish = await commands.start("import finish", "--workers-stop-together")
+    assert b"whether the worker" not in (await finish.communicate())[1]
+    assert finish.returncode == 0
+
+
+async def no_activity_times_out_in_the_wait_without_consent(source, commands):
+    await run_activity(source, schedule_activity("orders", **BRIEF))
+    assert "--let-activities-time-out" in " ".join((await commands.run("import check"))["notes"])
+    assert 'the workflow "order" would time out' in await commands.run("import finish", code=1)
+    await waits_for_the_worker(commands, "--let-activities-time-out")
+
+
+async def a_last_attempt_moves_before_it_times_out(source, commands):
+    token = await run_activity(source, schedule_activity("orders", retry_policy={"maximum_attempts": 1}, **BRIEF))
+    await commands.run("import finish")
+    target = await Client.connect(commands.own.address, namespace=source.namespace)
+    await target.get_async_activity_handle(task_token=token).complete("paid")
+
+
+def test_an_import_neither_doubles_nor_fails_activities(tmp_path):
+    cases = [
+        a_busy_worker_is_not_taken_for_stopped,
+        a_worker_may_be_busy_with_an_attempt_that_has_timed_out,
+        a_stopped_workflow_worker_does_not_vouch_for_its_process,
+        no_activity_times_out_in_the_wait_without_consent,
+        a_last_attempt_moves_before_it_times_out,
+    ]
+    of_old = [an_old_source_hides_no_busy_worker]
+    with (
+        Temporal(tmp_path / "t", *namespaces(cases + of_old)) as temporal,
+        Everstep(tmp_path / "e") as cluster,
+        Older(temporal) as older,
+    ):
+        asyncio.run(run_at_once(temporal, cluster, {temporal: cases, older: of_old}))
+
+
+async def create_schedule(source, name, overlap, every, **spec):
+    """Returns the schedule once its first workflow is running. No worker takes that."""
+    action = sdk.ScheduleActionStartWorkflow("Job", id=name, task_queue=name)
+    spec = sdk.ScheduleSpec(intervals=[sdk.ScheduleIntervalSpec(every)], **spec)
+    schedule = sdk.Schedule(action, spec, sdk.SchedulePolicy(overlap=overlap))
+    handle = await source.create_schedule(name, schedule, trigger_immediately=every > timedelta(minutes=1))
+
+    async def is_running():
+        return (await handle.describe()).info.running_actions
+
+    await eventually(is_running)
+    return handle
+
+
+async def waiting(schedule):
+    return (await schedule.describe()).raw_description.info.buffer_size
+
+
+async def an_overlap_is_refused_before_a_schedule_is_paused(source, commands):
+    schedule = await create_schedule(source, "rare", Overlap.SKIP, timedelta(days=3000))
+    before = (await schedule.describe()).raw_description.conflict_token
+    assert "--overlap-schedules" in await commands.run("export finish", code=1)
+    assert (await schedule.describe()).raw_description.conflict_token == before
+
+
+async def the_times_of_a_refused_export_outlast_later_pauses(source, commands):
+    await run_activity(source, schedule_activity("orders"))
+    intervals = {"even": timedelta(seconds=1), "jittered": timedelta(seconds=2)}
+    schedules = [
+        await create_schedule(source, "even", Overlap.BUFFER_ALL, intervals["even"]),
+        await create_schedule(source, "jittered", Overlap.BUFFER_ALL, intervals["jittered"], jitter=timedelta(hours=1)),
+    ]
+    for _ in range(2):
+        assert "--restart-activities" in await commands.run("export finish", "--overlap-schedules", code=1)
+    resumed = datetime.now(UTC)
+
+    async def starts_each_time_once(schedule):
+        await schedule.pause()
+        await schedule.unpause()
+        times = []
+        while not times or times[-1] < resumed - 2 * intervals[schedule.id]:
+            workflow_id = (await run_task(source, schedule.id, COMPLETE)).workflow_execution.workflow_id
+            times.append(datetime.fromisoformat(workflow_id.removeprefix(f"{schedule.id}-")))
+        assert {later - earlier for earlier, later in itertools.pairwise(times)} == {intervals[schedule.id]}
+
+    await asyncio.gather(*map(starts_each_time_once, schedules))
+
+
+async def give_up_a_backfill(source, commands, *flags):
+    """Returns the reports that must name what was given up. Without consent, the schedule keeps its actions."""
+    schedule = await create_schedule(source, "backfilled", Overlap.BUFFER_ALL, timedelta(days=3000))
+    await schedule.backfill(sdk.ScheduleBackfill(datetime(2000, 1, 1, tzinfo=UTC), datetime(2020, 1, 1, tzinfo=UTC)))
+    await create_schedule(source, "whole", Overlap.BUFFER_ALL, timedelta(days=3000))
+    (problem,) = (await commands.run("export finish", *flags, code=1))["problems"]
+    assert problem["id"] == "backfilled" and await waiting(schedule) == 3
+    finished = await commands.run("export finish", "--leave-refused", *flags)
+    return [finished, await commands.run("export verify", code=1)]
+
+
+async def what_temporal_does_not_get_is_named(source, commands):
+    one = await create_schedule(source, "one", Overlap.BUFFER_ONE, timedelta(seconds=1))
+    await eventually(lambda: waiting(one))
+    (problem,) = (await commands.run("export check", code=1))["problems"]
+    assert problem["id"] == "one" and "skipped time" in problem["reason"]
+    for report in await give_up_a_backfill(source, commands, "--overlap-schedules"):
+        assert sorted(problem["id"] for problem in report["problems"]) == ["backfilled", "one"]
+
+
+async def what_another_cluster_does_not_get_is_named(source, commands):
+    for report in await give_up_a_backfill(source, commands):
+        assert [problem["id"] for problem in report["problems"]] == ["backfilled"]
+
+
+def test_an_export_loses_no_waiting_action_unnoticed(tmp_path):
+    cases = [
+        an_overlap_is_refused_before_a_schedule_is_paused,
+        the_times_of_a_refused_export_outlast_later_pauses,
+        what_temporal_does_not_get_is_named,
+    ]
+    to_everstep = [what_another_cluster_does_not_get_is_named]
+    with (
+        Temporal(tmp_path / "t", can_import=True) as temporal,
+        Everstep(tmp_path / "e", *namespaces(cases + to_everstep)) as cluster,
+        Everstep(tmp_path / "other") as other,
+    ):
+        asyncio.run(run_at_once(cluster, cluster, {temporal: cases, other: to_everstep}))
