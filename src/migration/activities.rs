@@ -3,16 +3,22 @@
 //! A worker whose slots are all busy does not poll, so it looks as if it had stopped. Only an attempt that it has taken
 //! hints at it. Temporal also goes on timing activities out while `finish` waits.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 
 use proto::temporal::api::enums::v1::{PendingActivityState as State, TimeoutType};
 use proto::temporal::api::failure::v1::failure::FailureInfo;
 use proto::temporal::api::failure::v1::Failure;
+use proto::temporal::api::history::v1::history_event::Attributes;
+use proto::temporal::api::history::v1::HistoryEvent;
 use proto::temporal::api::workflow::v1::PendingActivityInfo;
 use statemachine::state::Activity;
-use statemachine::time::nanos_or_zero;
+use statemachine::time::{nanos_or_zero, MINUTE};
 
-use super::time_of;
+use super::runs::Described;
+use super::{now, time_of};
+
+/// How long a worker is expected to go on with an activity that the server has given up.
+const ABANDONED_TIME_MAX: i64 = 60 * MINUTE;
 
 /// The present attempt of a pending activity.
 pub struct Attempt {
@@ -34,7 +40,7 @@ pub struct Attempt {
 impl Attempt {
     pub fn of_workflow(workflow_id: &str, info: &PendingActivityInfo) -> Self {
         let options = info.activity_options.clone().unwrap_or_default();
-        let started = if info.state() == State::Scheduled { 0 } else { time_of(info.last_started_time).max(0) };
+        let started = started(info);
         let [to_start, to_close, heartbeat] =
             [options.schedule_to_start_timeout, options.start_to_close_timeout, options.heartbeat_timeout]
                 .map(|timeout| nanos_or_zero(timeout.as_ref()));
@@ -43,7 +49,7 @@ impl Attempt {
             _ => earliest(after(started, to_close), after(started.max(time_of(info.last_heartbeat_time)), heartbeat)),
         };
         Self {
-            name: format!("the activity {:?} of the workflow {workflow_id:?}", info.activity_id),
+            name: name(workflow_id, &info.activity_id),
             queue: options.task_queue.unwrap_or_default().name,
             worker: info.last_worker_identity.clone(),
             started,
@@ -73,6 +79,18 @@ impl Attempt {
             deadline: earliest(own, after(row.scheduled_time, row.schedule_to_close)),
         }
     }
+}
+
+/// Returns when the present attempt has started, or 0 if it waits.
+fn started(info: &PendingActivityInfo) -> i64 {
+    match info.state() {
+        State::Scheduled | State::Paused => 0,
+        _ => time_of(info.last_started_time).max(0),
+    }
+}
+
+fn name(workflow_id: &str, activity_id: &str) -> String {
+    format!("the activity {activity_id:?} of the workflow {workflow_id:?}")
 }
 
 fn after(time: i64, timeout: i64) -> Option<i64> {
@@ -124,6 +142,34 @@ impl Activities {
             queue.has_attempts_left |= !is_running || !attempt.is_last;
             let timeout = attempt.deadline.map(|deadline| (deadline, attempt.name));
             self.first_timeout = earliest(self.first_timeout.take(), timeout);
+        }
+    }
+
+    /// Adds the activities that have lately timed out for good, or whose run has closed, while a worker was running them.
+    pub fn add_abandoned(&mut self, run: &Described, history: &[HistoryEvent]) {
+        let since = now() - ABANDONED_TIME_MAX;
+        let attributes = |id: i64| history.get(usize::try_from(id - 1).ok()?)?.attributes.as_ref();
+        let scheduled = |id| match attributes(id)? {
+            Attributes::ActivityTaskScheduledEventAttributes(scheduled) => Some(scheduled),
+            _ => None,
+        };
+        let recent = history.iter().filter(|event| time_of(event.event_time) > since);
+        let mut abandoned = Vec::from_iter(recent.filter_map(|event| {
+            let Attributes::ActivityTaskTimedOutEventAttributes(end) = event.attributes.as_ref()? else { return None };
+            let Attributes::ActivityTaskStartedEventAttributes(start) = attributes(end.started_event_id)? else {
+                return None;
+            };
+            Some((scheduled(end.scheduled_event_id)?, &start.identity))
+        }));
+        if !run.is_open() && time_of(run.info.close_time) > since && !run.rest.pending_activities.is_empty() {
+            let all = history.iter().filter_map(|event| scheduled(event.event_id));
+            let by_id: HashMap<_, _> = all.map(|it| (&it.activity_id, it)).collect();
+            let running = run.rest.pending_activities.iter().filter(|it| started(it) > 0);
+            abandoned.extend(running.filter_map(|it| Some((*by_id.get(&it.activity_id)?, &it.last_worker_identity))));
+        }
+        for (activity, worker) in abandoned {
+            let queue = self.queues.entry(activity.task_queue.clone().unwrap_or_default().name).or_default();
+            queue.add_busy(worker.clone(), (0, name(&run.execution.workflow_id, &activity.activity_id)));
         }
     }
 

@@ -139,8 +139,8 @@ impl<'s> Watch<'s> {
             ensure!(
                 busy_workers_stopped || (workers_stop_together && self.gone.contains_key(worker)),
                 "the worker {worker:?} may still be busy with {activity}, and would then run the activities that wait on \
-                 the task queue {queue:?} at {} too: let that activity end, or make sure that all workers of running \
-                 activities have stopped and pass --busy-workers-stopped",
+                 the task queue {queue:?} at {} too: let the worker finish, or make sure that all such workers \
+                 have stopped and pass --busy-workers-stopped",
                 self.server
             );
         }

@@ -64,6 +64,25 @@ async def a_worker_may_be_busy_with_an_attempt_that_has_timed_out(source, comman
     assert "--busy-workers-stopped" in " ".join((await commands.run("import check"))["notes"])
 
 
+async def is_busy_at_each_try(source, commands):
+    await source.start_workflow("Order", id="next", task_queue="next")
+    await run_task(source, "next", schedule_activity("orders"), identity="")
+    for _ in range(2):
+        assert 'busy with the activity "1" of the workflow "order"' in await commands.run("import finish", code=1)
+
+
+async def a_worker_may_be_busy_with_an_activity_that_has_timed_out_for_good(source, commands):
+    once = {"start_to_close_timeout": {"seconds": 1}, "retry_policy": {"maximum_attempts": 1}}
+    await run_activity(source, schedule_activity("orders", **once))
+    await is_busy_at_each_try(source, commands)
+
+
+async def a_worker_may_be_busy_with_an_activity_of_a_closed_workflow(source, commands):
+    await run_activity(source, schedule_activity("orders"))
+    await source.get_workflow_handle("order").terminate()
+    await is_busy_at_each_try(source, commands)
+
+
 async def a_stopped_workflow_worker_does_not_vouch_for_its_process(source, commands):
     await run_activity(source, schedule_activity("orders"), identity="me")
     await waits_for_the_worker(commands)
@@ -90,6 +109,8 @@ def test_an_import_neither_doubles_nor_fails_activities(tmp_path):
     cases = [
         a_busy_worker_is_not_taken_for_stopped,
         a_worker_may_be_busy_with_an_attempt_that_has_timed_out,
+        a_worker_may_be_busy_with_an_activity_that_has_timed_out_for_good,
+        a_worker_may_be_busy_with_an_activity_of_a_closed_workflow,
         a_stopped_workflow_worker_does_not_vouch_for_its_process,
         no_activity_times_out_in_the_wait_without_consent,
         a_last_attempt_moves_before_it_times_out,
