@@ -92,14 +92,16 @@ async fn resume_by_triggers(
     let waiting = schedule.pause.filter(|_| schedule.info().buffer_size > 0);
     for _ in 0..TRIGGER_ROUNDS_MAX {
         let Some(missed) = triggers::missed(server, id, schedule, spans).await? else { break };
+        let mut time = spans.last().map_or(0, |(after, _)| *after);
         if missed.len() <= 1 {
             let last = match missed.first() {
                 Some(due) => triggers::trigger(server, id, schedule, *due).await?,
                 None => SchedulePatch::default(),
             };
-            return patch(server, id, SchedulePatch { unpause: unpause.into(), ..last }).await.map(|()| true);
+            let (request, after) =
+                (SchedulePatch { unpause: unpause.into(), ..last }, missed.into_iter().fold(time, i64::max));
+            return triggers::unpause(server, id, request, after).await.map(|()| true);
         }
-        let mut time = spans.last().map_or(0, |(after, _)| *after);
         for due in missed {
             // Each trigger moves the note on, so that a command which is killed and run again does not repeat it.
             time = time.max(due);
