@@ -165,6 +165,7 @@ mod tests {
             "login.issuer",
             "login.client_secret_file",
             "audit.file",
+            "backup.source_key_files",
             "backup.storage",
             "nexus.callback_url",
             "traces.endpoint",
