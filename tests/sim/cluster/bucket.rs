@@ -2,7 +2,8 @@
 
 use std::fmt;
 use std::io::{self, ErrorKind};
-use std::sync::{Arc, LazyLock};
+use std::path::PathBuf;
+use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::Duration;
 
 use futures::stream::{self, BoxStream};
@@ -24,8 +25,16 @@ pub const LOCATION: &str = "s3://backups/orders";
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
 static OBJECTS: LazyLock<Mutex<Arc<InMemory>>> = LazyLock::new(Mutex::default);
+static KEY_FILES: OnceLock<Vec<PathBuf>> = OnceLock::new();
 
-pub fn install() {
+/// Returns the key files of all backups. Two of seven seeds have one.
+pub fn key_files() -> &'static [PathBuf] {
+    KEY_FILES.get().expect("the bucket is installed")
+}
+
+pub fn install(seed: u64) {
+    let key_file = concat!(env!("CARGO_MANIFEST_DIR"), "/cluster/backup-key.txt");
+    KEY_FILES.get_or_init(|| Vec::from_iter([1, 6].contains(&(seed % 7)).then(|| key_file.into())));
     everstep_backup::Storage::simulate_buckets(Arc::new(Bucket));
 }
 

@@ -66,7 +66,7 @@ fn simulate(seed: u64, trace: bool, without: Option<Safeguard>) {
     mad_turmoil::rand::set_rng(StdRng::seed_from_u64(seed));
     let _clocks = mad_turmoil::time::SimClocksGuard::init();
     world::install(seed, trace, without);
-    bucket::install();
+    bucket::install(seed);
     log_nodes(trace);
     std::panic::set_hook(Box::new(|panic| world::panicked(panic.to_string())));
     // A new thread derives its seeds for hash maps and the like from this seed.

@@ -34,8 +34,9 @@ impl Site {
             pick(&[0, 50, 100_000]),
             pick(&[10, 30, 300]),
         );
+        settings += &format!("[backup]\nkey_files = {:?}\n", bucket::key_files());
         if let Some(every) = log_every {
-            settings += &format!("[backup]\nstorage = '{}'\nlog_every = '{every}s'\n", bucket::LOCATION);
+            settings += &format!("storage = '{}'\nlog_every = '{every}s'\n", bucket::LOCATION);
         }
         world::note(format!("nodes {founders:?}: {}", settings.replace('\n', "; ")));
         Self { nodes: founders.clone().collect(), founders, settings }

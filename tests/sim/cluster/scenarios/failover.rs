@@ -48,7 +48,8 @@ pub async fn run() {
 }
 
 pub fn storage() -> Storage {
-    Storage::open(bucket::LOCATION).expect("it is simulated")
+    let keys = everstep_backup::Keys::read(bucket::key_files()).expect("the file has a key");
+    everstep_backup::open(bucket::LOCATION, keys).expect("it is simulated")
 }
 
 async fn restore(site: &Site, standby: bool) {

@@ -37,7 +37,8 @@ pub async fn run(lengths: &[u64], hides_replicas: bool) {
         }
         episode(&site, &load, pick(lengths)).await;
         if has_backup && percent(20) {
-            bucket::set_back(if percent(50) { image } else { Default::default() });
+            // Encrypted objects that outlive their key object and its writer need an operator.
+            bucket::set_back(if percent(50) || !bucket::key_files().is_empty() { image } else { Default::default() });
         }
         faults::heal();
         bring_up(&site).await;
@@ -148,7 +149,7 @@ async fn a_spare_has_the_votes(site: &Site) {
 }
 
 pub async fn backup_catches_up() {
-    let (storage, now) = (everstep_backup::Storage::open(bucket::LOCATION).expect("it is simulated"), clock::wall());
+    let (storage, now) = (super::failover::storage(), clock::wall());
     eventually(300, "progress", async || {
         let stored = everstep_backup::select(&storage, None).await.map_err(|error| error.to_string())?;
         stored.latest().filter(|latest| *latest >= now).ok_or_else(|| "the backup has not caught up".to_owned())
