@@ -86,6 +86,14 @@ pub fn copy(from: &Path, to: &Path) {
     }
 }
 
+fn file_sizes(folder: &Path) -> BTreeMap<PathBuf, u64> {
+    let sizes = |path: PathBuf| match path.is_dir() {
+        true => file_sizes(&path),
+        false => BTreeMap::from_iter(path.metadata().ok().map(|file| (path, file.len()))),
+    };
+    fs_err::read_dir(folder).into_iter().flatten().flatten().flat_map(|entry| sizes(entry.path())).collect()
+}
+
 /// Runs the scenario on the outside machine, until it ends or something is violated.
 pub fn run(scenario: impl Future<Output = ()> + 'static) {
     remove(&root());
@@ -162,7 +170,11 @@ fn kill(node: u64, process: Process) {
     world::with(|world| (world.current, world.machine(node).is_running) = (node, false));
     // RocksDB flushes when it is closed, so the files are saved before.
     let (state, saved) = (data_dir(node).join("state"), root().join("saved"));
-    copy(&state, &saved);
+    // Its threads may flush or compact meanwhile, and a copy that spans such a step is none that a crash could leave.
+    let mut copied = None;
+    while copied.replace(file_sizes(&state)) != copied {
+        copy(&state, &saved);
+    }
     drop(process);
     copy(&saved, &state);
 }

@@ -163,6 +163,9 @@ pub async fn last_write_set_back() {
     }
     site.start(leader).await;
     seconds(10).await;
-    let has_stopped = site.nodes.iter().filter_map(|&node| exit_of(node)).any(|why| why.contains("only copy"));
-    require(started.is_err() || has_stopped, "safety", || "the last write is lost in silence".into());
+    let exits = Vec::from_iter(site.nodes.iter().filter_map(|&node| exit_of(node)));
+    let has_stopped = exits.iter().any(|why| why.contains("only copy"));
+    require(started.is_err() || has_stopped, "safety", || {
+        format!("the last write is lost in silence; exits: {exits:?}")
+    });
 }
