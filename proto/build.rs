@@ -64,6 +64,7 @@ const INTERNAL: &[&str] = &[
     "key.proto",
     "settings.proto",
     "concurrency.proto",
+    "archive.proto",
     "standby.proto",
     "time_zones.proto",
     "deployment.proto",

@@ -4,6 +4,7 @@
 //! Each module is a package in `src`, or a part of the package `base`. ARCHITECTURE.md shows how they stand on each other.
 
 pub use everstep_api as api;
+pub use everstep_archive as archive;
 pub use everstep_auth as auth;
 pub use everstep_backup as backup;
 pub use everstep_base::{

@@ -115,6 +115,20 @@ groups:
           or sum by (job, cluster, namespace, app_kubernetes_io_instance) (everstep_backup_gaps_total unless last_over_time(everstep_backup_gaps_total[1h] offset 1h)) > 0
         labels: { severity: ticket }
         annotations: { summary: "The backup has a gap or has lost objects: everstep backup verify shows what can be restored." }
+      - alert: EverstepArchiveFails
+        expr: sum by (job, cluster, namespace, app_kubernetes_io_instance) (increase(everstep_archive_failures_total[10m])) > 0
+        for: 20m
+        labels: { severity: ticket }
+        annotations: { summary: "Closed workflows cannot be archived, and stay in the cluster: everstep cluster status has the reason." }
+      - alert: EverstepArchiveLate
+        expr: time() - min by (job, cluster, namespace, app_kubernetes_io_instance) (everstep_archive_due_time > 0) > 6 * 3600
+        for: 15m
+        labels: { severity: page }
+        annotations: { summary: "Closed workflows have been due for the archive for six hours, and fill the disks." }
+      - alert: EverstepArchiveDamaged
+        expr: sum by (job, cluster, namespace, app_kubernetes_io_instance) (increase(everstep_archive_damaged_reads_total[1h])) > 0
+        labels: { severity: ticket }
+        annotations: { summary: "An object of the archive is missing or changed: everstep archive verify names it." }
       - alert: EverstepBug
         expr: |
           sum by (job, cluster, namespace, app_kubernetes_io_instance) (increase(everstep_refused_entries_total[15m])) > 0

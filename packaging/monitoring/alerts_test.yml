@@ -192,6 +192,25 @@ tests:
       - { expr: *firing, eval_time: 35m, exp_samples: [] }
       - { expr: *firing, eval_time: 90m, exp_samples: [{ labels: '{alertname="EverstepBackupFails",namespace="prod"}', value: 1 }] }
 
+  - name: the archive's bucket is down for seven hours, and later loses an object
+    interval: 1m
+    input_series:
+      - { series: 'everstep_peers_down{job="pods",namespace="prod",instance="a"}', values: "0x600" }
+      - { series: 'everstep_archive_failures_total{job="pods",namespace="prod",instance="a"}', values: "0x9 1+1x420 421x170" }
+      - { series: 'everstep_archive_due_time{job="pods",namespace="prod",instance="a",shard="1"}', values: "0x9 600x420 0x170" }
+      - { series: 'everstep_archive_due_time{job="pods",namespace="prod",instance="a",shard="2"}', values: "0x600" }
+      - { series: 'everstep_archive_damaged_reads_total{job="pods",namespace="prod",instance="a"}', values: "0x499 1x100" }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 25m, exp_samples: [] }
+      - { expr: *firing, eval_time: 35m, exp_samples: [{ labels: '{alertname="EverstepArchiveFails",namespace="prod"}', value: 1 }] }
+      - expr: *firing
+        eval_time: 400m
+        exp_samples:
+          - { labels: '{alertname="EverstepArchiveFails",namespace="prod"}', value: 1 }
+          - { labels: '{alertname="EverstepArchiveLate",namespace="prod"}', value: 1 }
+      - { expr: *firing, eval_time: 450m, exp_samples: [] }
+      - { expr: *firing, eval_time: 505m, exp_samples: [{ labels: '{alertname="EverstepArchiveDamaged",namespace="prod"}', value: 1 }] }
+
   - name: the backup gets a gap
     interval: 1m
     input_series:

@@ -2,6 +2,7 @@
 //! detail, which is sent inside a `google.rpc.Status` in the header `grpc-status-details-bin`.
 
 use bytes::Bytes;
+use everstep_archive::ArchiveError;
 use everstep_cluster::{FetchError, RouteError};
 use everstep_matching::Exhausted;
 use prost::Name;
@@ -65,6 +66,15 @@ impl From<FetchError> for ApiError {
         match error {
             FetchError::Route(error) => error.into(),
             FetchError::Reject(reject) => reject.into(),
+        }
+    }
+}
+
+impl From<ArchiveError> for ApiError {
+    fn from(error: ArchiveError) -> Self {
+        match error {
+            ArchiveError::Cluster(error) => error.into(),
+            error => error.into_reject().into(),
         }
     }
 }

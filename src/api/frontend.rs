@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use everstep_archive::Archive;
 use everstep_auth::{Access, Authenticator, Grant, Refusal};
 use everstep_base::audit::{self, AuditLog};
 use everstep_base::config::{Config, LiveConfig};
@@ -51,6 +52,7 @@ pub struct ApiParts {
     pub server: Arc<Server>,
     pub namespaces: Arc<Namespaces>,
     pub matching: Matching,
+    pub archive: Arc<Archive>,
     pub config: Arc<Config>,
     pub memory: Arc<Memory>,
     /// `None` if authentication is off, so that every client may do everything.
@@ -64,6 +66,7 @@ pub struct Frontend {
     pub server: Arc<Server>,
     pub namespaces: Arc<Namespaces>,
     pub matching: Matching,
+    pub archive: Arc<Archive>,
     /// The node's file, for the keys that are not live.
     pub config: Arc<Config>,
     pub live: Arc<LiveConfig>,
@@ -82,7 +85,7 @@ pub type Namespace = Arc<state::Namespace>;
 
 impl Frontend {
     pub fn new(parts: ApiParts) -> Self {
-        let ApiParts { router, server, namespaces, matching, config, memory, authenticator, audit } = parts;
+        let ApiParts { router, server, namespaces, matching, archive, config, memory, authenticator, audit } = parts;
         let live = router.directory.live.clone();
         let quotas = Quotas::new(live.clone());
         Self {
@@ -91,6 +94,7 @@ impl Frontend {
             server,
             namespaces,
             matching,
+            archive,
             config,
             memory,
             quotas,

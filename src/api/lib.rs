@@ -18,6 +18,7 @@
 //! tokens that it hands out are authenticated, and valid in one namespace only.
 
 mod admission;
+mod archive_service;
 mod authorization;
 mod backlog_history;
 pub mod call;

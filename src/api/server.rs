@@ -8,6 +8,7 @@ use everstep_base::boxed;
 use everstep_base::listener::Listener;
 use everstep_base::telemetry::requests::MetricsLayer;
 use futures::future::{join, OptionFuture};
+use proto::everstep::archive::v1::archive_service_server::ArchiveServiceServer;
 use proto::everstep::concurrency::v1::concurrency_service_server::ConcurrencyServiceServer;
 use proto::everstep::migration_service::v1::migration_service_server::MigrationServiceServer;
 use proto::grpc::health::v1::health_server::HealthServer;
@@ -22,6 +23,7 @@ use tonic_reflection::server::Builder as Reflection;
 use tower::util::BoxCloneSyncService;
 use tower::Layer;
 
+use super::archive_service::ArchiveService;
 use super::authorization::Authorization;
 use super::frontend::{ApiParts, Frontend};
 use super::health::HealthService;
@@ -131,6 +133,8 @@ fn routes(parts: &ApiParts, frontend: Arc<Frontend>, serving: watch::Receiver<bo
         .max_decoding_message_size(message_bytes_max.saturating_add(MIGRATION_OVERHEAD_BYTES));
     let concurrency = ConcurrencyServiceServer::new(ConcurrencyService { frontend: frontend.clone() })
         .max_decoding_message_size(message_bytes_max);
+    let archive = ArchiveServiceServer::new(ArchiveService { frontend: frontend.clone() })
+        .max_decoding_message_size(message_bytes_max);
     let operator = OperatorServiceServer::new(OperatorService::new(frontend))
         .accept_compressed(CompressionEncoding::Gzip)
         .max_decoding_message_size(message_bytes_max)
@@ -143,6 +147,7 @@ fn routes(parts: &ApiParts, frontend: Arc<Frontend>, serving: watch::Receiver<bo
         .add_service(operator)
         .add_service(migration)
         .add_service(concurrency)
+        .add_service(archive)
         .add_service(health)
         .add_service(reflection().build_v1().context("the API's descriptors")?)
         .add_service(reflection().build_v1alpha().context("the API's descriptors")?);

@@ -5,6 +5,7 @@ use super::permissions::Roles;
 
 const WORKFLOW_SERVICE: &str = "temporal.api.workflowservice.v1.WorkflowService";
 const CONCURRENCY_SERVICE: &str = "everstep.concurrency.v1.ConcurrencyService";
+const ARCHIVE_SERVICE: &str = "everstep.archive.v1.ArchiveService";
 const OPERATOR_SERVICE: &str = "temporal.api.operatorservice.v1.OperatorService";
 
 /// Where the caller must hold one of an RPC's roles.
@@ -82,6 +83,7 @@ impl Access {
                 (Scope::Namespace, in_namespace(method))
             }
             (OPERATOR_SERVICE, _) if MANAGING.contains(&method) => (Scope::Namespace, MANAGE),
+            (ARCHIVE_SERVICE, _) => (Scope::Namespace, MANAGE),
             _ => (Scope::Cluster, MANAGE),
         };
         Self { scope, roles }

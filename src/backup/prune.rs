@@ -62,8 +62,8 @@ pub(super) async fn with_checks(
                 storage.delete(&format!("{folder}/{path}")).await?;
             }
         }
-        if !is_dry {
-            storage.raw().delete_unfinished(&folder, UNUSED_FILES_KEPT)?;
+        for kind in ["files", "log"].into_iter().filter(|_| !is_dry) {
+            storage.raw().delete_unfinished(&format!("{folder}/{kind}"), UNUSED_FILES_KEPT)?;
         }
     }
     Ok(Pruned { objects, bytes: bytes - cluster.bytes(), left: cluster.ranges() })

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use anyhow::{anyhow, ensure};
+use anyhow::ensure;
 use clap::builder::NonEmptyStringValueParser;
 use clap::Subcommand;
-use everstep_base::client::{ApiChannel, ApiConnector, KeyFlag, TlsFlags};
+use everstep_base::client::ApiChannel;
 use everstep_base::output::Output;
 use serde_json::{json, Map, Value};
 use statemachine::concurrency::concurrency_service_client::ConcurrencyServiceClient;
@@ -14,13 +14,12 @@ use statemachine::concurrency::{
     limits, DescribeConcurrencyRequest, Execution, Limit, UpdateConcurrencyRequest, Usage, ACTIVITIES,
 };
 use statemachine::time::{timestamp, SECOND};
-use tonic::transport::Endpoint;
 
 use super::cluster::refusal;
 use super::config::identity;
+use super::connection::Connection;
 use super::table::table;
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longer than the server's own timeout, whose error says more.
 const CALL_TIMEOUT: Duration = Duration::from_secs(75);
 
@@ -68,16 +67,8 @@ struct Queue {
     /// Name of the task queue.
     #[arg(long, short, value_name = "NAME")]
     task_queue: String,
-    /// Name of the namespace.
-    #[arg(long, short, value_name = "NAME", env = "TEMPORAL_NAMESPACE", default_value = "default")]
-    namespace: String,
-    /// Address of a node's gRPC API.
-    #[arg(long, value_name = "HOST:PORT", env = "TEMPORAL_ADDRESS", default_value = "127.0.0.1:7233")]
-    address: String,
     #[command(flatten)]
-    tls: TlsFlags,
-    #[command(flatten)]
-    api_key: KeyFlag,
+    connection: Connection,
 }
 
 #[derive(clap::Args)]
@@ -115,19 +106,11 @@ fn exception(text: &str) -> Result<(String, u32), String> {
 
 impl Queue {
     async fn client(&self) -> anyhow::Result<ConcurrencyServiceClient<ApiChannel>> {
-        let connect = async {
-            let endpoint = Endpoint::from_shared(format!("http://{}", self.address))?
-                .connect_timeout(CONNECT_TIMEOUT)
-                .timeout(CALL_TIMEOUT);
-            anyhow::Ok(ApiConnector::new(&self.tls, &self.api_key)?.connect(&endpoint).await?)
-        };
-        let channel =
-            connect.await.map_err(|error| anyhow!("cannot connect to {}: {}", self.address, error.root_cause()))?;
-        Ok(ConcurrencyServiceClient::new(channel))
+        Ok(ConcurrencyServiceClient::new(self.connection.open(CALL_TIMEOUT).await?))
     }
 
     async fn describe(&self, key: Option<String>, limits_only: bool) -> anyhow::Result<Vec<(String, Usage)>> {
-        let (namespace, task_queue) = (self.namespace.clone(), self.task_queue.clone());
+        let (namespace, task_queue) = (self.connection.namespace.clone(), self.task_queue.clone());
         let found = self
             .client()
             .await?
@@ -159,9 +142,9 @@ pub(super) async fn run(Args { command, output }: Args) -> anyhow::Result<()> {
     let all = queue.describe(None, true).await.ok();
     let before =
         all.map(|all| all.into_iter().find(|(name, _)| *name == workflow_type).and_then(|(_, usage)| usage.limit));
-    let (mut client, Queue { namespace, task_queue, .. }) = (queue.client().await?, queue);
+    let (mut client, Queue { task_queue, connection }) = (queue.client().await?, queue);
     let request = UpdateConcurrencyRequest {
-        namespace,
+        namespace: connection.namespace,
         task_queue,
         workflow_type: workflow_type.clone(),
         identity: identity(),

@@ -13,12 +13,14 @@ use everstep_base::version;
 use everstep_node as node;
 use serde_json::json;
 
+mod archive;
 mod backup;
 mod bench;
 mod cluster;
 mod concurrency;
 mod config;
 mod confirm;
+mod connection;
 pub mod dev;
 mod encryption;
 mod health;
@@ -75,8 +77,10 @@ enum Command {
     Cluster(cluster::Args),
     /// Back up a running cluster to a directory or an S3 bucket, and restore it to a point in time.
     Backup(backup::Args),
-    /// Make keys that encrypt backups, and rotate them.
+    /// Make keys that encrypt backups and archives, and rotate them.
     Encryption(encryption::Args),
+    /// Verify a namespace's archive of closed workflows, and erase or prune what it should no longer hold.
+    Archive(archive::Args),
     /// Keep a second cluster up to date from the continuous backup, and switch to it.
     ///
     /// A standby answers reads and serves the web UI, but gives out no task and fires no timer until it is promoted.
@@ -179,6 +183,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
             Command::Bench(args) => bench::run(*args).await,
             Command::Backup(args) => backup::run(args).await,
             Command::Encryption(args) => encryption::run(args).await,
+            Command::Archive(args) => return archive::run(args).await,
             Command::Standby(args) => return standby::run(args).await,
             Command::Import(args) => return Box::pin(migration::import(*args)).await,
             Command::Export(args) => return Box::pin(migration::export(*args)).await,

@@ -1,5 +1,6 @@
 //! This node's part in its cluster: the router, and the state that membership, health, quarantine and admin share.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use everstep_base::blocking;
@@ -36,6 +37,8 @@ pub struct Server {
     pub(crate) undecided: Undecided,
     /// The continuous backup's status. `None` if no continuous backup is configured.
     pub(crate) backup: Mutex<Option<BackupStatus>>,
+    /// Why the runs of the shards that this node leads cannot be archived.
+    pub(crate) archive_errors: Mutex<BTreeMap<u32, String>>,
     pub(crate) failover: Mutex<FailoverState>,
 }
 
@@ -62,10 +65,18 @@ impl Server {
             round_trips: RoundTrips::default(),
             undecided: Undecided::default(),
             backup: Mutex::default(),
+            archive_errors: Mutex::default(),
             failover: Mutex::new(failover),
             founders: Mutex::new(founders),
             links: Links::default(),
         }))
+    }
+
+    /// Publishes in the node's status why a shard's runs cannot be archived, or that they can.
+    pub fn note_archive_error(&self, shard: u32, error: Option<String>) {
+        let mut errors = self.archive_errors.lock();
+        errors.remove(&shard);
+        errors.extend(error.map(|error| (shard, error)));
     }
 
     pub(crate) async fn write_note(&self, note: Note, text: String) -> Result<(), StoreError> {

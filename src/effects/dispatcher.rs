@@ -130,6 +130,7 @@ impl EffectDispatcher {
                     leader.cancel_activity((control_queue, task));
                 }
             }
+            Effect::ArchiveFlushed => leader.into_iter().for_each(ShardLeader::archive),
             Effect::BatchReady => leader.into_iter().for_each(ShardLeader::batches),
             Effect::CallbackReady => leader.into_iter().for_each(ShardLeader::callbacks),
             Effect::NexusReady => leader.into_iter().for_each(ShardLeader::nexus),

@@ -10,6 +10,7 @@
 //!                        CallbackReady    ─► callbacks   ─► HTTP request, then propose SettleCallback
 //!                        NexusReady       ─► nexus       ─► a request to a worker or a URL, then propose its reply
 //!                        BatchReady       ─► `src/batches` ─► propose the operation for each target
+//!                        ArchiveFlushed   ─► `src/archive` ─► upload closed runs, then propose Settle
 //!                        NamespaceChanged ─► sweep       ─► propose changes of its runs (system shard)
 //!                        RoutingChanged   ─► deployments ─► propose copies of the routing, and moves of ready tasks
 //!                        without effects:    queries     ─► wait for a run's next workflow task
@@ -49,7 +50,7 @@ pub use dispatcher::{DispatcherParts, EffectDispatcher, LEADERSHIPS_MAX};
 pub use nexus::NexusSender;
 pub use queries::QueryRegistry;
 pub use queue_homes::QueueHomes;
-pub use recover::{lead_shards, BatchProcessor, LeaderContext, LedShard};
+pub use recover::{lead_shards, LeaderContext, LedShard, ShardWork};
 pub use reservations::PollerReservations;
 pub use running_tasks::count_running_tasks;
 pub use task_proposals::{TaskProposer, TaskRequest, TASK_REQUESTS_MAX};

@@ -35,6 +35,7 @@ pub(super) struct ShardLeader {
     callbacks: Arc<Notify>,
     nexus: Arc<Notify>,
     batches: Arc<Notify>,
+    archive: Arc<Notify>,
     namespaces: Arc<Notify>,
     routing: Arc<Notify>,
     own_routing: Arc<Notify>,
@@ -53,6 +54,7 @@ pub struct LedShard {
     callbacks: Arc<Notify>,
     nexus: Arc<Notify>,
     batches: Arc<Notify>,
+    archive: Arc<Notify>,
     namespaces: Arc<Notify>,
     routing: Arc<Notify>,
     own_routing: Arc<Notify>,
@@ -75,6 +77,7 @@ impl ShardLeader {
             callbacks: Arc::default(),
             nexus: Arc::default(),
             batches: Arc::default(),
+            archive: Arc::default(),
             namespaces: Arc::default(),
             routing: Arc::default(),
             own_routing: Arc::default(),
@@ -89,6 +92,7 @@ impl ShardLeader {
             callbacks: led.callbacks.clone(),
             nexus: led.nexus.clone(),
             batches: led.batches.clone(),
+            archive: led.archive.clone(),
             namespaces: led.namespaces.clone(),
             routing: led.routing.clone(),
             own_routing: led.own_routing.clone(),
@@ -122,6 +126,11 @@ impl ShardLeader {
         self.batches.notify_one();
     }
 
+    /// Makes the runs that wait for the archive due.
+    pub(super) fn archive(&self) {
+        self.archive.notify_one();
+    }
+
     /// Wakes the namespace sweep after a namespace has changed.
     pub(super) fn namespaces(&self) {
         self.namespaces.notify_one();
@@ -151,9 +160,8 @@ impl ShardLeader {
     }
 }
 
-/// Processes a shard's batch operations while this node leads the shard. The `Notify` signals that a batch operation
-/// has started or ended. The processor is passed in because it needs `reads`, which `effects` may not depend on.
-pub type BatchProcessor = Arc<dyn Fn(u32, Arc<Notify>) -> BoxFuture<'static, ()> + Send + Sync>;
+/// Work of another package that runs while this node leads a shard. The `Notify` passes on that work's Effects.
+pub type ShardWork = Arc<dyn Fn(u32, Arc<Notify>) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// The node's components that a shard leader's background tasks need.
 #[derive(Clone)]
@@ -162,7 +170,8 @@ pub struct LeaderContext {
     pub matching: Matching,
     pub callbacks: Arc<CallbackSender>,
     pub nexus: Arc<NexusSender>,
-    pub batches: BatchProcessor,
+    pub batches: ShardWork,
+    pub archive: ShardWork,
     pub config: Arc<Config>,
 }
 
@@ -191,7 +200,7 @@ impl LedShard {
     }
 
     /// Starts deadlines, outbox and callbacks. The system shard also sweeps namespaces; data
-    /// shards process batch operations and backfill the list index.
+    /// shards process batch operations, archive closed runs and backfill the list index.
     fn start(&self, stop: &CancellationToken, tasks: &Tasks, context: &LeaderContext) {
         let (shard, alarm) = (self.shard, self.alarm.clone());
         let [outbox, callbacks, nexus, batches, namespaces, routing, own_routing] = [
@@ -233,6 +242,8 @@ impl LedShard {
                 .restart_until("copies of routing", stop, move || copy_routing(shard, copier.clone(), routing.clone()));
             tasks.restart_until("rerouting", stop, move || reroute_tasks(shard, mover.clone(), own_routing.clone()));
             tasks.restart_until("batch operations", stop, move || process(shard, batches.clone()));
+            let (upload, flushed) = (context.archive.clone(), self.archive.clone());
+            tasks.restart_until("archive", stop, move || upload(shard, flushed.clone()));
             tasks.restart_until("index of lists", stop, move || make_postings(shard, router.clone()));
         }
     }

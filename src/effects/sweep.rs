@@ -1,4 +1,4 @@
-//! Applies a namespace change to all its runs: a new retention, its deletion, or the end of its import (statemachine::system::sweep). Runs
+//! Applies a namespace change to all its runs: a new retention or archival, its deletion, or the end of its import (statemachine::system::sweep). Runs
 //! on the leader of the system shard. It proposes the change to each data shard page by page, then marks the shard as
 //! done in the namespace's row. A new leader repeats the pages of an unfinished shard, which is harmless.
 
@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use everstep_cluster::{now, Router, Target, SYSTEM_SHARD};
 use proto::everstep::migration::v1::{self as migration, Wake};
+use statemachine::archive::settings::for_shards;
 use statemachine::op::{answer, op, ChangeRetention, DropNamespace, EndSweep, NamespaceMetadata, Op};
 use statemachine::state::{Namespace, Sweep};
 use statemachine::system::sweep::shards_left;
@@ -73,12 +74,15 @@ fn pending(router: &Router) -> Result<Vec<Namespace>, statemachine::Fault> {
 async fn sweep_namespace(router: &Arc<Router>, row: &Namespace) -> bool {
     let Some(sweep) = &row.sweep else { return true };
     let Some(left) = router.directory.cluster().map(|cluster| shards_left(&cluster, sweep)) else { return false };
-    if sweep.wake.is_some() {
+    let first = match sweep.wake {
         // Runs that wake send messages to other shards, which refuse them until they know that the import is finished.
-        for &shard in &left {
-            if propose(router, Target::Shard(shard), wake(row, Wake::default())).await.is_none() {
-                return false;
-            }
+        Some(_) => Some(wake(row, Wake::default())),
+        // Retention goes on in the shards whose turn comes later, and must spare the runs that are not archived.
+        None => for_shards(row).and_then(|op| op.kind),
+    };
+    for (&shard, kind) in left.iter().zip(first.iter().cycle()) {
+        if propose(router, Target::Shard(shard), kind.clone()).await.is_none() {
+            return false;
         }
     }
     for (at, &shard) in left.iter().enumerate() {

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use everstep_base::config::live::Key;
 use everstep_base::config::Config;
 use futures::{StreamExt, TryStreamExt};
-use proto::temporal::api::enums::v1::ArchivalState;
 use proto::temporal::api::workflowservice::v1 as api;
+use statemachine::archive::{settings, Root};
 
 use crate::report::Problem;
 use crate::server::Failed;
@@ -19,19 +19,11 @@ pub async fn report(
     in_use: &Queues,
     report: &mut Report,
 ) -> anyhow::Result<()> {
+    of_archival(migration, report).await?;
     if migration.source.is_everstep() {
         return of_everstep(migration, report).await;
     }
     let (source, described) = (&migration.source, &migration.namespace);
-    let config = described.config.clone().unwrap_or_default();
-    for (what, state, uri) in [
-        ("histories", config.history_archival_state(), &config.history_archival_uri),
-        ("visibility records", config.visibility_archival_state(), &config.visibility_archival_uri),
-    ] {
-        if state == ArchivalState::Enabled {
-            report.dropped(format!("the archival of {what} to {uri:?} ends: Everstep deletes closed workflows when their retention is over. Keep the archive; `import files` reads its histories"));
-        }
-    }
     if described.replication_config.as_ref().is_some_and(|config| config.clusters.len() > 1) {
         report.dropped("the replication to other Temporal clusters ends; Everstep has standby clusters instead");
     }
@@ -51,6 +43,33 @@ pub async fn report(
         } else {
             report.dropped(problem.to_string());
         }
+    }
+    Ok(())
+}
+
+async fn of_archival(migration: &Migration, report: &mut Report) -> anyhow::Result<()> {
+    let Some(config) = migration.namespace.config.as_ref().filter(|config| settings::is_enabled(config)) else {
+        return Ok(());
+    };
+    let uri = [&config.history_archival_uri, &config.visibility_archival_uri].into_iter().find(|uri| !uri.is_empty());
+    let uri = uri.map_or("", String::as_str);
+    let old = match migration.source.is_everstep() {
+        true => "Only this cluster can open what it has archived",
+        false => "Keep that archive; `import files` reads its histories",
+    };
+    let target = &migration.target;
+    if !target.is_everstep() {
+        report.dropped(format!("the archive in {uri:?} stays behind: enable archival on Temporal. {old}"));
+        return Ok(());
+    }
+    let root = Root { uri: target.migration().await?.archive_uri, ..Root::default() };
+    if root.uri.is_empty() {
+        report.dropped(format!(
+            "the archival to {uri:?} ends, and retention deletes closed workflows, unless the target gets an `archive.storage` first. {old}"
+        ));
+    } else {
+        let new = settings::folder(&root, uri).map_or(root.uri.as_str(), |_| uri);
+        report.note(format!("archival goes on in {new:?}. Workflows whose retention has ended stay in {uri:?}. {old}"));
     }
     Ok(())
 }

@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use anyhow::{anyhow, Context};
 use everstep_api::{self as api, ApiParts, Frontend};
+use everstep_archive::Archive;
 use everstep_auth::LoginProvider;
 use everstep_backup::{self as backup, Source, Storages, Switch};
 use everstep_base::audit::AuditLog;
@@ -136,7 +137,7 @@ impl Node {
         let traces = traces::Exporter::start(&config.traces, config.node_id)?;
         let listeners = Listeners::bind(&config, files, &certificates).await?;
         let metadata = listeners.metadata(&config)?;
-        let backend = Backend::open(&config, files, metadata, certificates.connector.clone()).await?;
+        let backend = Backend::open(&config, files, api_memory, metadata, certificates.connector.clone()).await?;
         certificates.keep_current(&backend.tasks);
         let audit = AuditLog::open(&config.audit, config.node_id)?;
         let phase = watch::Sender::new(Phase::Running);
@@ -152,6 +153,7 @@ impl Node {
             server: backend.server.clone(),
             namespaces: namespaces.clone(),
             matching: backend.matching.clone(),
+            archive: backend.archive.clone(),
             config: config.clone(),
             memory: Arc::new(everstep_api::Memory::new(api_memory)),
             authenticator: api_keys::authenticator(&config, &backend.router, &backend.tasks),
@@ -325,6 +327,7 @@ struct Backend {
     router: Arc<Router>,
     server: Arc<Server>,
     matching: Matching,
+    archive: Arc<Archive>,
     dispatcher: Arc<EffectDispatcher>,
     homes: Arc<QueueHomes>,
     nexus: Arc<NexusSender>,
@@ -337,8 +340,14 @@ impl Backend {
     /// The dependencies form a cycle: effects lead to proposals, proposals need the router, the router needs the Raft
     /// groups, and the groups produce the effects. The channels `led` and `requests` break the cycle. Their senders
     /// exist before the router does, and their receivers go to tasks that hold the router.
-    async fn open(config: &Config, files: Files, metadata: NodeMetadata, connector: Connector) -> anyhow::Result<Self> {
-        let tasks = Tasks::new();
+    async fn open(
+        config: &Config,
+        files: Files,
+        memory_bytes: usize,
+        metadata: NodeMetadata,
+        connector: Connector,
+    ) -> anyhow::Result<Self> {
+        let (tasks, archive_storage) = (Tasks::new(), Archive::open_storage(&config.archive)?);
         let peers = Peers::new(&config.cluster_id, config.node_id, known_nodes(config, &metadata))
             .context("cluster_id: must be printable")?;
         let peers =
@@ -382,7 +391,8 @@ impl Backend {
         tasks.spawn("counts of running tasks", count_running_tasks(router.clone(), matching.clone()));
         let processed = Batches::new(router.clone(), config.batches.clone());
         let batches = Arc::new(move |shard, changed| processed.clone().process(shard, changed).boxed());
-        let config = Arc::new(config.clone());
+        let archive = Archive::new(server.clone(), archive_storage, config.archive.delay, memory_bytes);
+        let (uploading, config) = (archive.clone(), Arc::new(config.clone()));
         let callbacks = CallbackSender::new(router.clone(), config.clone());
         let nexus = NexusSender::new(router.clone(), matching.clone(), config.clone());
         let context = LeaderContext {
@@ -391,10 +401,11 @@ impl Backend {
             callbacks,
             nexus: nexus.clone(),
             batches,
+            archive: Arc::new(move |shard, flushed| uploading.clone().upload(shard, flushed).boxed()),
             config,
         };
         tasks.spawn("leaderships", lead_shards(context, tasks.clone(), newly_led));
-        Ok(Self { groups, peers, router, server, matching, dispatcher, homes, nexus, tasks })
+        Ok(Self { groups, peers, router, server, matching, archive, dispatcher, homes, nexus, tasks })
     }
 
     /// Stops all parts and waits until the stores are closed, which happens when their last user is dropped.

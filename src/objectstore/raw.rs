@@ -291,13 +291,12 @@ impl RawStorage {
         self.call_to_read(name, deleted).await.map(|_| ())
     }
 
-    /// Deletes the temporary files that interrupted uploads have left in a shard's folder. In a bucket, a lifecycle
-    /// rule must do this.
-    pub fn delete_unfinished(&self, shard: &str, age: TimeDelta) -> anyhow::Result<()> {
+    /// Deletes the temporary files that interrupted uploads have left in a folder. In a bucket, a lifecycle rule must
+    /// do this.
+    pub fn delete_unfinished(&self, folder: &str, age: TimeDelta) -> anyhow::Result<()> {
         let Some(top) = &self.folder else { return Ok(()) };
         blocking::in_place(|| {
-            let folders = ["files", "log"].map(|kind| fs_err::read_dir(top.join(shard).join(kind)));
-            for entry in folders.into_iter().flatten().flatten().flatten() {
+            for entry in fs_err::read_dir(top.join(folder)).into_iter().flatten().flatten() {
                 let is_old = || {
                     Ok::<_, std::io::Error>(Utc::now() - DateTime::<Utc>::from(entry.metadata()?.modified()?) >= age)
                 };
@@ -311,8 +310,10 @@ impl RawStorage {
 
     /// Removes a local directory after its objects were deleted. Buckets have no directories to remove.
     pub fn delete_folder(&self, name: &str) -> anyhow::Result<()> {
-        let Some(top) = &self.folder else { return Ok(()) };
-        Ok(blocking::in_place(|| fs_err::remove_dir_all(top.join(name)))?)
+        let Some(folder) = self.folder.as_ref().map(|top| top.join(name)).filter(|it| it.exists()) else {
+            return Ok(());
+        };
+        Ok(blocking::in_place(|| fs_err::remove_dir_all(folder))?)
     }
 
     async fn call<T>(&self, name: &str, call: impl Future<Output = object_store::Result<T>>) -> anyhow::Result<T> {

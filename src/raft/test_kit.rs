@@ -27,7 +27,7 @@ use crate::storage::{OpenDatabases, Resources, StorageConfig};
 /// Returns a proposal that registers a namespace. The op id, the generated ids and the rows all derive from `name`.
 pub fn proposal(name: &str) -> Bytes {
     let request = RegisterNamespaceRequest { namespace: name.to_owned(), ..Default::default() };
-    let kind = op::op::Kind::RegisterNamespace(op::RegisterNamespace { request: Some(request) });
+    let kind = op::op::Kind::RegisterNamespace(op::RegisterNamespace { request: Some(request), archive_root: None });
     let proposal = op::Proposal {
         time_and_seed: Some(op::TimeAndSeed { now: 1, seed: Bytes::copy_from_slice(&Sha256::digest(name)[..16]) }),
         op: Some(op::Op { kind: Some(kind) }),

@@ -15,6 +15,7 @@
 //! Other packages read data shards through `requests`, because the rows may be on another node.
 
 pub mod activities;
+pub mod archived;
 pub mod attention;
 mod batch;
 mod count;

@@ -12,7 +12,7 @@ use crate::reject::{code, Decided, Stop};
 use crate::system::calls::once;
 use crate::workflow::history_limits::within_limits;
 use crate::{
-    access, activity, batch, callback, concurrency, deadline, deployment, migration, namespace, nexus, outbox,
+    access, activity, archive, batch, callback, concurrency, deadline, deployment, migration, namespace, nexus, outbox,
     quarantine, resync, schedule, settings, split, standalone, standby, system, tables, time_zones, update, visibility,
     workflow, Context, Effect, Fault, Format, Reject, Rule, Txn,
 };
@@ -207,6 +207,7 @@ fn rule_of(kind: &Kind) -> Option<Rule> {
         Kind::ChangeShards(_) | Kind::RetireShard(_) => Some(Rule::Splits),
         Kind::PutSettings(_) | Kind::CopyLimits(_) => Some(Rule::LiveSettings),
         Kind::Concurrency(_) => Some(Rule::KeyConcurrency),
+        Kind::Archive(_) => Some(Rule::Archival),
         _ => None,
     }
 }
@@ -284,6 +285,7 @@ fn decide(ctx: &mut Context<'_, '_>, kind: &Kind) -> Decided<answer::Kind> {
         Kind::PutSettings(op) => once(ctx, |ctx| settings::put(ctx, op)),
         Kind::CopyLimits(op) => settings::copy(ctx, op),
         Kind::Concurrency(op) => concurrency::decide(ctx, op),
+        Kind::Archive(op) => archive::decide(ctx, op),
         Kind::JoinNode(op) => system::members::join(ctx, op),
         Kind::RemoveNode(op) => system::members::remove(ctx, op),
         Kind::FinishNode(op) => system::members::finish(ctx, op),

@@ -176,7 +176,7 @@ impl Budget {
 /// check runs before the op is proposed, because replicas decode an entry before its budget starts counting.
 pub fn check_weight(op: &crate::op::Op, encoded: &[u8], entry_steps: u64) -> Result<(), Reject> {
     use crate::op::op::Kind;
-    // Task completions, schedules, batches, imports and settings contain long lists by nature, so their limit is higher. Other
+    // Task completions, schedules, batches, imports, settings and archives contain long lists by nature, so their limit is higher. Other
     // ops get less because their parts may be stored in rows that many later entries read.
     let has_lists = matches!(
         op.kind,
@@ -187,6 +187,7 @@ pub fn check_weight(op: &crate::op::Op, encoded: &[u8], entry_steps: u64) -> Res
                 | Kind::Migration(_)
                 | Kind::PutSettings(_)
                 | Kind::CopyLimits(_)
+                | Kind::Archive(_)
         )
     );
     let most = entry_steps / if has_lists { 6 } else { 30 };

@@ -159,6 +159,8 @@ pub enum Effect {
     },
     /// A batch operation has targets to process.
     BatchReady,
+    /// The runs that wait for the archive should not wait any longer.
+    ArchiveFlushed,
     /// An entry was refused because no replica could apply it. Used only for logging and metrics, like `Quarantined`.
     EntryRefused(Box<Refusal>),
     Quarantined(Box<Quarantine>),

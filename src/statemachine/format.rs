@@ -253,6 +253,8 @@ rules! {
     KeyConcurrency since V4;
     /// Lists have the priority key and the fairness key of a run as search attributes.
     PriorityAttributes since V4;
+    /// A namespace can archive its closed runs, which retention deletes only afterwards.
+    Archival since V4;
 }
 
 /// A format version. A release freezes its newest format, so the first new rule after a release needs a new format.

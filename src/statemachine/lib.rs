@@ -25,6 +25,7 @@
 pub mod access;
 pub mod activity;
 pub mod apply;
+pub mod archive;
 pub mod batch;
 pub mod budget;
 pub mod callback;

@@ -6,7 +6,7 @@ use crate::reject::Decided;
 use crate::state::NamespaceHere;
 use crate::tables::{DeadlineKey, List, RunKey, VisibleKey};
 use crate::workflow::{delete, Run};
-use crate::{batch, nexus, paging, quarantine, schedule, standalone, tables, visibility, Context, Rule};
+use crate::{archive, batch, nexus, paging, quarantine, schedule, standalone, tables, visibility, Context, Rule};
 
 /// Maximum number of executions that one op deletes, since each may have a long history.
 const PAGE_MAX: u32 = 64;
@@ -20,7 +20,11 @@ pub fn drop(ctx: &mut Context<'_, '_>, op: &DropNamespace) -> Decided<answer::Ki
     }
     let import_epoch = if ctx.has(Rule::Migration) { op.import_epoch } else { 0 };
     if !here.dropped || import_epoch > here.import_epoch {
-        tables::put_namespace_here(ctx.txn, &op.namespace_id, &NamespaceHere { dropped: true, import_epoch, ..here });
+        tables::put_namespace_here(
+            ctx.txn,
+            &op.namespace_id,
+            &NamespaceHere { dropped: true, import_epoch, archives: false, ..here },
+        );
     }
     let max = ctx.items_max(op.max.clamp(1, PAGE_MAX) as usize);
     let (mut keys, mut is_cut) = (Vec::new(), false);
@@ -40,7 +44,10 @@ pub fn drop(ctx: &mut Context<'_, '_>, op: &DropNamespace) -> Decided<answer::Ki
         Ok(())
     })?;
     let mut next = paging::next_page(&keys, removed, is_cut);
-    if next.is_empty() && quarantine::remove_ids_with_namespace(ctx, &op.namespace_id)? {
+    if next.is_empty()
+        && (quarantine::remove_ids_with_namespace(ctx, &op.namespace_id)?
+            || here.archival_version != 0 && archive::remove::with_namespace(ctx, &op.namespace_id)?)
+    {
         // Every page scans from the start of the lists, so any non-empty cursor will do to ask for another page.
         next = vec![0];
     }

@@ -108,7 +108,7 @@ pub fn purpose(op: &op::Op) -> Purpose {
         | K::SettleShard(_) | K::PreferLeader(_) | K::SwitchFormat(_) | K::Key(_) | K::SetNamespaceLimits(_)
         | K::Release(_) | K::Resync(_) | K::TimeZones(_) | K::SealShard(_) | K::AssignSlots(_)
         | K::SetSurvival(_) | K::SetReplicas(_) | K::ChangeShards(_) | K::RetireShard(_)
-        | K::PutSettings(_) | K::CopyLimits(_) | K::Concurrency(_) => Purpose::Upkeep,
+        | K::PutSettings(_) | K::CopyLimits(_) | K::Concurrency(_) | K::Archive(_) => Purpose::Upkeep,
     }
 }
 

@@ -23,6 +23,7 @@ pub mod code {
     pub const UNIMPLEMENTED: i32 = 12;
     pub const INTERNAL: i32 = 13;
     pub const UNAVAILABLE: i32 = 14;
+    pub const DATA_LOSS: i32 = 15;
 }
 
 /// An error for the caller that is the same on every replica.

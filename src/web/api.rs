@@ -190,7 +190,9 @@ calls! { workflows, WORKFLOWS, workflow {
     describe_worker_deployment(DescribeWorkerDeploymentRequest) -> DescribeWorkerDeploymentResponse;
     describe_worker_deployment_version(DescribeWorkerDeploymentVersionRequest) -> DescribeWorkerDeploymentVersionResponse;
     describe_workflow_execution(DescribeWorkflowExecutionRequest) -> DescribeWorkflowExecutionResponse;
+    get_workflow_execution_history(GetWorkflowExecutionHistoryRequest) -> GetWorkflowExecutionHistoryResponse;
     list_activity_executions(ListActivityExecutionsRequest) -> ListActivityExecutionsResponse;
+    list_archived_workflow_executions(ListArchivedWorkflowExecutionsRequest) -> ListArchivedWorkflowExecutionsResponse;
     list_batch_operations(ListBatchOperationsRequest) -> ListBatchOperationsResponse;
     list_namespaces(ListNamespacesRequest) -> ListNamespacesResponse;
     list_schedule_matching_times(ListScheduleMatchingTimesRequest) -> ListScheduleMatchingTimesResponse;

@@ -26,6 +26,7 @@ pub(super) fn pages(file_bytes_max: usize) -> Router<Login> {
         .route("/workflows/+start", get(workflows::start_form).post(workflows::start))
         .route("/workflows/{workflow}", get(workflow::latest))
         .nest("/workflows/{workflow}/{run}", run())
+        .route("/archival", get(workflows::archived))
         .route("/schedules", get(schedules::list).post(schedules::change_many))
         .route("/schedules/+new", get(schedules::new).post(schedules::create))
         .route("/schedules/+preview", post(schedules::preview))

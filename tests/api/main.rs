@@ -1,6 +1,7 @@
 //! Tests of the gRPC API. Most start a single node in this process and call it over gRPC, as clients do.
 
 mod abuse;
+mod archive;
 mod batches;
 mod commands;
 mod compat;

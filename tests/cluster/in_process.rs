@@ -119,7 +119,8 @@ async fn registered_on_one_node_known_on_another(nodes: &[Node]) {
         workflow_execution_retention_period: Some(prost_types::Duration { seconds: 86_400, nanos: 0 }),
         ..Default::default()
     };
-    let op = Op { kind: Some(Kind::RegisterNamespace(RegisterNamespace { request: Some(request) })) };
+    let op =
+        Op { kind: Some(Kind::RegisterNamespace(RegisterNamespace { request: Some(request), archive_root: None })) };
     let committed = nodes[1].router().propose(Target::System, op, soon()).await.expect("it is committed");
     assert_eq!(committed.shard, SYSTEM_SHARD);
     for node in nodes {

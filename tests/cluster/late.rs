@@ -29,7 +29,8 @@ fn proposal(name: &str, term: u64) -> ProposeRequest {
         workflow_execution_retention_period: Some(prost_types::Duration { seconds: 86_400, nanos: 0 }),
         ..Default::default()
     };
-    let op = Op { kind: Some(Kind::RegisterNamespace(RegisterNamespace { request: Some(request) })) };
+    let op =
+        Op { kind: Some(Kind::RegisterNamespace(RegisterNamespace { request: Some(request), archive_root: None })) };
     let op_id = format!("op id of {name}").into();
     ProposeRequest { shard: SYSTEM_SHARD, op: op.encode_to_vec().into(), op_id, term, ..Default::default() }
 }

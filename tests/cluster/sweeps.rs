@@ -61,7 +61,7 @@ async fn a_retention_change_reaches_all_runs_despite_a_leader_change() {
         config: Some(NamespaceConfig { workflow_execution_retention_ttl: Some(retention), ..Default::default() }),
         ..Default::default()
     };
-    let op = Op { kind: Some(Kind::UpdateNamespace(UpdateNamespace { request: Some(request) })) };
+    let op = Op { kind: Some(Kind::UpdateNamespace(UpdateNamespace { request: Some(request), archive_root: None })) };
     nodes[0].router().propose(Target::System, op, soon()).await.expect("it is committed");
     let leader = nodes[0].router().directory.leader_of(SYSTEM_SHARD).expect("somebody leads");
     let at = nodes.iter().position(|node| node.router().directory.this_node() == leader).expect("one of them");

@@ -22,6 +22,7 @@ OVERVIEWS = ("concepts.md", "sizing.md", "production-checklist.md", "faq.md")
 
 # No test in this folder runs these, for the given reason.
 NOT_FOLLOWED = {
+    "archive.md": "tests/archive runs its commands",
     "chaos.md": "injects faults for a minute",
     "development.md": "has alternative ways to start a server, not a procedure",
     "encryption.md": "tests/cluster/backup runs its commands",

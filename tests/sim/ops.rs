@@ -72,6 +72,7 @@ ops! {
     PutSettings since LiveSettings by PutSettings;
     CopyLimits since LiveSettings by CopyLimits;
     Concurrency since KeyConcurrency by LimitConcurrency;
+    Archive since Archival by Archive;
     RecoverCluster by RecoverCluster;
     RestoreCluster by RestoreCluster;
     SwitchFormat by ConfirmFormat;

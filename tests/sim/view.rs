@@ -10,13 +10,15 @@ use proto::everstep::standalone::v1::{Execution, Latest};
 use proto::temporal::api::enums::v1::ActivityExecutionStatus;
 use proto::temporal::api::history::v1::{History, HistoryEvent};
 use proto::Message;
+use statemachine::archive::Waiting;
 use statemachine::slot::SHARD_WIDE;
 use statemachine::state::{
     Activity, BufferedEvent, Callback, Child, Cleanup, Current, External, Outbox, ReadyTask, ResetDraft, Run, Timer,
     Update, Visible,
 };
 use statemachine::tables::{
-    self, CallbackKey, KeyReader, NexusKey, ReadyKey, RunKey, RunningBatch, Shelf, Table, VisibleKey,
+    self, CallbackKey, DeadlineKind, KeyReader, NexusKey, ReadyKey, RunKey, RunningBatch, Shelf, Table, VisibleKey,
+    WaitingKey,
 };
 use statemachine::{Fault, MemoryKv};
 
@@ -224,6 +226,10 @@ impl<'k> ShardView<'k> {
             self.pinned.push(RunKey { slot: number(slot) as u16, run: run.try_into().unwrap_or_default() });
         } else if table == Table::Deadline as u8 {
             self.deadlines.push(deadline(key).map_err(fault)?);
+        } else if table == Table::ArchiveWaiting as u8 {
+            let (run, due) =
+                (WaitingKey::decode(key).map_err(fault)?.run, decode::<Waiting>(value)?.retention_deadline);
+            self.deadlines.extend((due != 0).then_some((due, DeadlineKind::Retention as u8, run, 0, 0)));
         } else if table == Table::Visible as u8 {
             self.visible.push((VisibleKey::decode(key).map_err(fault)?, decode(value)?));
         } else if table == Table::Outbox as u8 && rest.is_empty() {

@@ -16,7 +16,7 @@ use statemachine::{op_metadata, slot_of, Format, Outcome, Reject, Rule, TaskType
 use crate::api::Api;
 use crate::coverage::Coverage;
 use crate::digest::Digest;
-use crate::invariants::{doubled, formats, resets, right_versions};
+use crate::invariants::{archived, doubled, formats, resets, right_versions};
 use crate::ledger::Ledger;
 use crate::namespaces::Namespaces;
 use crate::settings::with_full_budget;
@@ -275,6 +275,7 @@ impl World {
         self.digest.add(&proposal.encode_to_vec());
         self.digest.add(&outcome.answer.encode_to_vec());
         entries::observe(self, shard, &proposal, &outcome, &writes)?;
+        archived::check(&self.shards[shard].kv, &proposal, &writes)?;
         let starts = right_versions::starts(self, &proposal, &outcome.answer);
         self.shards[shard].write(proposal, outcome.clone(), writes);
         right_versions::check_starts(self, shard, starts)?;

@@ -36,7 +36,11 @@ pub async fn pass<T>(
     namespace: Namespace,
 ) -> Result<Namespace, ApiError> {
     let is_harmless = HARMLESS.iter().any(|prefix| method.starts_with(prefix));
-    if is_harmless || (call.client_name == MIGRATION_CLIENT && OF_MIGRATION.contains(&method)) {
+    // An exported namespace leaves its archive behind.
+    if is_harmless
+        || method.ends_with("Archive")
+        || (call.client_name == MIGRATION_CLIENT && OF_MIGRATION.contains(&method))
+    {
         return Ok(namespace);
     }
     if POLLS.contains(&method) && namespace.migration.is_some_and(|migration| migration.stage() != Stage::HistoryFiles)

@@ -19,6 +19,7 @@ use proto::everstep::migration_service::v1::{
 };
 use proto::temporal::api::common::v1::Callback;
 use proto::temporal::api::namespace::v1::NamespaceInfo;
+use statemachine::archive::settings::is_enabled;
 use statemachine::op::op::Kind as OpKind;
 use statemachine::op::{answer, NamespaceMetadata};
 use statemachine::state::migration::Stage;
@@ -31,7 +32,7 @@ use super::errors::ApiError;
 use super::frontend::{namespace_metadata, Frontend, CALL_TIMEOUT};
 use super::serve::answer;
 use super::validate;
-use super::workflow_service::{deployment, schedule};
+use super::workflow_service::{archive, deployment, schedule};
 
 /// Maximum number of runs in one GetCopies request.
 const COPIES_MAX: usize = 1000;
@@ -129,7 +130,13 @@ async fn get(frontend: &Frontend, call: Call<GetMigrationRequest>) -> Result<Get
         settings: everstep_base::config::live::changed(&config),
         message_bytes_max: config.frontend.message_bytes_max as u64,
         last_outcome,
+        archive_uri: archive_uri(frontend).unwrap_or_default(),
     })
+}
+
+/// Returns where an imported namespace can go on archiving.
+fn archive_uri(frontend: &Frontend) -> Option<String> {
+    frontend.archive.uri().filter(|_| frontend.has(Rule::Archival))
 }
 
 async fn change(frontend: &Frontend, call: Call<ChangeMigrationRequest>) -> Result<ChangeMigrationResponse, ApiError> {
@@ -141,6 +148,9 @@ async fn change(frontend: &Frontend, call: Call<ChangeMigrationRequest>) -> Resu
             name.clone_into(&mut begin.info.get_or_insert_default().name);
             let retention = begin.config.as_ref().and_then(|config| config.workflow_execution_retention_ttl.as_ref());
             validate::namespace::retention(retention, &frontend.live.cluster().limits)?;
+            let kept = begin.config.clone().filter(|config| is_enabled(config) && !begin.history_files);
+            let kept = kept.filter(|_| archive_uri(frontend).is_some()).unwrap_or_default();
+            begin.archive_root = archive::prepare(frontend, None, &kept, call.until(CALL_TIMEOUT)).await?;
             NamespaceMetadata::default()
         }
         (_, found) => namespace_metadata(&found.ok_or_else(|| Reject::namespace_not_found(name))?),

@@ -68,6 +68,8 @@ pub async fn delete(
         workflow_id: workflow_id.clone(),
         run_id: execution.run_id.clone(),
     };
+    let explain =
+        |error| super::archive::explain(frontend, &namespace, (workflow_id, &execution.run_id), error, deadline);
     let run_id = match frontend.read(&namespace.id, workflow_id, read, deadline).await {
         Ok(found) => found.run.unwrap_or_default().run_id,
         // A workflow id can be quarantined without having a run. Propose the deletion with the nil run id, which
@@ -76,9 +78,12 @@ pub async fn delete(
             let subjects =
                 vec![Subject { namespace_id: namespace.id.clone(), id: workflow_id.clone(), ..Default::default() }];
             let found = frontend.read(&namespace.id, workflow_id, GetQuarantines { subjects }, deadline).await?;
-            found.rows.first().map(|_| tables::id_text(&[0; 16])).ok_or(error)?
+            if found.rows.is_empty() {
+                return Err(explain(error).await);
+            }
+            tables::id_text(&[0; 16])
         }
-        Err(error) => return Err(error),
+        Err(error) => return Err(explain(error).await),
     };
     let op =
         DeleteWorkflow { namespace: Some(namespace_metadata(&namespace)), workflow_id: workflow_id.clone(), run_id };

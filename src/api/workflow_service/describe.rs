@@ -5,7 +5,7 @@ use proto::temporal::api::workflowservice::v1::{DescribeWorkflowExecutionRequest
 
 use crate::call::Call;
 use crate::errors::ApiError;
-use crate::frontend::{Frontend, CALL_TIMEOUT};
+use crate::frontend::Frontend;
 use crate::validate;
 
 pub async fn describe(
@@ -20,5 +20,5 @@ pub async fn describe(
         run_id: execution.run_id.clone(),
         with_signals: frontend.settings(&namespace).features.signal_request_ids,
     };
-    frontend.read(&namespace.id, &execution.workflow_id, read, call.until(CALL_TIMEOUT)).await
+    super::archive::read(frontend, (&call, &namespace), (&execution.workflow_id, &execution.run_id), read).await
 }

@@ -18,9 +18,10 @@ use statemachine::tables::RunKey;
 use statemachine::Reject;
 use tokio::time::Instant;
 
+use super::archive;
 use crate::call::Call;
 use crate::errors::ApiError;
-use crate::frontend::{Frontend, CALL_TIMEOUT};
+use crate::frontend::{Frontend, Namespace, CALL_TIMEOUT};
 use crate::migration::gate;
 use crate::quotas::LongPoll;
 use crate::validate;
@@ -79,9 +80,16 @@ pub async fn get(
         None => Consistency::Linearizable,
     };
     let draining = frontend.server.draining();
-    let mut found = tokio::select! {
-    found = read_page(frontend, &call, target, read(&request), first) => found?,
-    () = draining.wait() => read_page(frontend, &call, target, read(&request), Consistency::Linearizable).await?,
+    let found = tokio::select! {
+    found = read_page(frontend, &call, target, read(&request), first) => found,
+    () = draining.wait() => read_page(frontend, &call, target, read(&request), Consistency::Linearizable).await,
+    };
+    let archived = found.is_err();
+    let mut found = match found {
+        Err(error) if !message.skip_archival => {
+            Box::pin(read_archived(frontend, &call, &namespace, read(&request), error)).await?
+        }
+        found => found?,
     };
     // As on Temporal, the first read of a running workflow's close event waits without being asked to.
     let has_no_close = || found.raw.is_empty() && found.history.as_ref().is_none_or(|it| it.encoded_len() == 0);
@@ -104,6 +112,7 @@ pub async fn get(
         history: Some(found.history.unwrap_or_default()),
         raw_history: found.raw,
         next_page_token: seal_token(frontend, TokenKind::HistoryPage, &namespace.id, found.next)?,
+        archived,
         ..Default::default()
     })
 }
@@ -126,6 +135,19 @@ async fn read_page<T>(
     Ok(router.fetch(target, read, Consistency::Monotonic, deadline).await?)
 }
 
+/// Reads a page in the archive, after the shard has answered with `error`.
+async fn read_archived<T>(
+    frontend: &Frontend,
+    call: &Call<T>,
+    namespace: &Namespace,
+    read: GetHistory,
+    error: ApiError,
+) -> Result<HistoryPage, ApiError> {
+    let Request { workflow_id, run_id, token, .. } = read.request.clone().unwrap_or_default();
+    let run_id = token.map_or(run_id, |token| token.run_id);
+    archive::read_instead(frontend, (call, namespace), (&workflow_id, &run_id), read, error).await
+}
+
 pub async fn get_reverse(
     frontend: &Frontend,
     call: Call<GetWorkflowExecutionHistoryReverseRequest>,
@@ -146,12 +168,16 @@ pub async fn get_reverse(
     };
     let target = Target::Workflow { namespace_id: &namespace.id, workflow_id: &execution.workflow_id };
     let read = GetHistory { namespace_id: namespace.id.clone(), request: Some(request), is_reverse: true };
-    let HistoryPage { history, next, .. } = read_page(frontend, &call, target, read, Consistency::Linearizable).await?;
+    let HistoryPage { history, next, .. } =
+        match read_page(frontend, &call, target, read.clone(), Consistency::Linearizable).await {
+            Err(error) => Box::pin(read_archived(frontend, &call, &namespace, read, error)).await?,
+            Ok(page) => page,
+        };
     let next_page_token = seal_token(frontend, TokenKind::ReverseHistoryPage, &namespace.id, next)?;
     Ok(GetWorkflowExecutionHistoryReverseResponse { history, next_page_token })
 }
 
-fn page_size(frontend: &Frontend, namespace: &crate::frontend::Namespace, asked: i32) -> i32 {
+fn page_size(frontend: &Frontend, namespace: &Namespace, asked: i32) -> i32 {
     let max = frontend.settings(namespace).frontend.history_page_max;
     if asked <= 0 {
         max

@@ -35,7 +35,7 @@ pub async fn pending(
         workflow_id: execution.workflow_id.clone(),
         run_id: execution.run_id.clone(),
     };
-    frontend.read(&namespace.id, &execution.workflow_id, read, call.until(CALL_TIMEOUT)).await
+    super::archive::read(frontend, (&call, &namespace), (&execution.workflow_id, &execution.run_id), read).await
 }
 
 pub async fn attention(

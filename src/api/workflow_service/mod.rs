@@ -3,6 +3,7 @@
 //! RPCs missing from the table below return Unimplemented, and `interceptor` adds their name to the error.
 
 pub mod activity_control;
+pub(super) mod archive;
 mod assemble;
 pub mod batch;
 mod blocked_children;
@@ -152,6 +153,8 @@ serve! { workflow_service_server::WorkflowService {
         -> ListOpenWorkflowExecutionsResponse = visibility::list_open;
     list_closed_workflow_executions(ListClosedWorkflowExecutionsRequest)
         -> ListClosedWorkflowExecutionsResponse = visibility::list_closed;
+    list_archived_workflow_executions(ListArchivedWorkflowExecutionsRequest)
+        -> ListArchivedWorkflowExecutionsResponse = archive::list;
     count_workflow_executions(CountWorkflowExecutionsRequest) -> CountWorkflowExecutionsResponse = visibility::count;
 
     create_schedule(CreateScheduleRequest) -> CreateScheduleResponse = schedule::create;

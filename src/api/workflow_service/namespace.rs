@@ -3,17 +3,19 @@
 use everstep_base::token::{bad_page_token, ListPage, TokenKind};
 use everstep_cluster::Target;
 use everstep_reads as reads;
-use proto::temporal::api::enums::v1::{NamespaceState, ReplicationState};
+use proto::temporal::api::enums::v1::{ArchivalState, NamespaceState, ReplicationState};
 use proto::temporal::api::namespace::v1::namespace_info;
 use proto::temporal::api::workflowservice::v1::{
     DeprecateNamespaceRequest, DeprecateNamespaceResponse, DescribeNamespaceRequest, DescribeNamespaceResponse,
     ListNamespacesRequest, ListNamespacesResponse, RegisterNamespaceRequest, RegisterNamespaceResponse,
     UpdateNamespaceRequest, UpdateNamespaceResponse,
 };
+use statemachine::archive::settings::of_registration;
 use statemachine::op::op::Kind as OpKind;
 use statemachine::op::{answer, DeprecateNamespace, RegisterNamespace, UpdateNamespace};
 use statemachine::{state, Reject, Rule};
 
+use super::archive;
 use crate::call::Call;
 use crate::errors::ApiError;
 use crate::frontend::{name_of, namespace_error, Done, Frontend, CALL_TIMEOUT};
@@ -41,8 +43,12 @@ pub async fn register(
     }
     let deadline = call.until(CALL_TIMEOUT);
     let name = request.namespace.clone();
-    let op = RegisterNamespace { request: Some(call.message) };
-    frontend.propose_to_system(OpKind::RegisterNamespace(op), deadline).await?;
+    let archive_root = archive::prepare(frontend, None, &of_registration(request), deadline).await?;
+    let op = RegisterNamespace { request: Some(call.message), archive_root };
+    let done = frontend.propose_to_system(OpKind::RegisterNamespace(op), deadline).await?;
+    if let answer::Kind::Namespace(answer) = done.answer {
+        archive::await_shards(frontend, &answer.namespace.unwrap_or_default(), deadline).await?;
+    }
     frontend.await_limits_of(&name, deadline).await;
     Ok(RegisterNamespaceResponse {})
 }
@@ -130,12 +136,18 @@ pub async fn update(
         return Err(Reject::invalid_argument(format!("{text}{name}")).into());
     }
     let deadline = call.until(CALL_TIMEOUT);
-    let op = UpdateNamespace { request: Some(call.message) };
+    let wanted = call.message.config.clone().unwrap_or_default();
+    let archive_root = archive::prepare(frontend, Some(&found), &wanted, deadline).await?;
+    let op = UpdateNamespace { request: Some(call.message), archive_root };
     let done = frontend.propose_to_system(OpKind::UpdateNamespace(op), deadline).await?;
     let Done { answer: answer::Kind::Namespace(answer), .. } = done else {
         return Err(ApiError::Internal("unexpected answer to UpdateNamespace"));
     };
-    let response = describe_fully(frontend, &answer.namespace.unwrap_or_default());
+    let changed = answer.namespace.unwrap_or_default();
+    if wanted.history_archival_state() != ArchivalState::Unspecified {
+        archive::await_shards(frontend, &changed, deadline).await?;
+    }
+    let response = describe_fully(frontend, &changed);
     Ok(UpdateNamespaceResponse {
         namespace_info: response.namespace_info,
         config: response.config,

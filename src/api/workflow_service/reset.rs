@@ -9,7 +9,7 @@ use statemachine::op::op::Kind;
 use statemachine::op::{answer, ResetWorkflow};
 use statemachine::Reject;
 
-use super::workflow_options;
+use super::{archive, workflow_options};
 use crate::call::Call;
 use crate::errors::ApiError;
 use crate::frontend::{namespace_metadata, Frontend, CALL_TIMEOUT};
@@ -21,9 +21,7 @@ pub async fn reset(
 ) -> Result<ResetWorkflowExecutionResponse, ApiError> {
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
     let request = &call.message;
-    let workflow_id = validate::execution(request.workflow_execution.as_ref(), &frontend.settings(&namespace).limits)?
-        .workflow_id
-        .clone();
+    let run = validate::execution(request.workflow_execution.as_ref(), &frontend.settings(&namespace).limits)?.clone();
     // Unlike most RPCs, a reset requires the client to send a request id.
     validate::required("RequestId", &request.request_id)?;
     validate::length("Identity", &request.identity)?;
@@ -32,7 +30,12 @@ pub async fn reset(
     let latest_run_id = call.extensions.get().map(|LatestRun(id)| id.clone()).unwrap_or_default();
     let op =
         ResetWorkflow { latest_run_id, namespace: Some(namespace_metadata(&namespace)), request: Some(call.message) };
-    let done = frontend.propose(&namespace.id, &workflow_id, Kind::ResetWorkflow(op), deadline).await?;
+    let done = match frontend.propose(&namespace.id, &run.workflow_id, Kind::ResetWorkflow(op), deadline).await {
+        Err(error) => {
+            return Err(archive::explain(frontend, &namespace, (&run.workflow_id, &run.run_id), error, deadline).await)
+        }
+        Ok(done) => done,
+    };
     match done.answer {
         answer::Kind::ResetWorkflow(made) => Ok(ResetWorkflowExecutionResponse { run_id: made.run_id }),
         _ => Err(ApiError::Internal("unexpected answer to ResetWorkflow")),

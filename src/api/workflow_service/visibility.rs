@@ -104,8 +104,7 @@ pub(super) async fn list_page(
     deadline: Instant,
 ) -> Result<(Vec<Entry>, Bytes), ApiError> {
     let after = open_token(frontend, namespace, token)?;
-    let max = frontend.settings(namespace).frontend.list_page_max;
-    let size = if page_size <= 0 { max } else { page_size.min(max) };
+    let size = self::page_size(frontend, namespace, page_size);
     let search = requests::ListPage { scope: Some(scope(namespace, list)), size, after, filter: Some(filter) };
     let page = search_shards(frontend, namespace, search, deadline).await?;
     Ok((page.entries, seal_token(frontend, namespace, page.next)?))
@@ -126,7 +125,16 @@ pub(super) async fn search_shards<S: Search>(
     frontend.search(search, deadline).await
 }
 
-fn open_token(frontend: &Frontend, namespace: &Namespace, token: &[u8]) -> Result<Bytes, ApiError> {
+pub(super) fn page_size(frontend: &Frontend, namespace: &Namespace, asked: i32) -> i32 {
+    let max = frontend.settings(namespace).frontend.list_page_max;
+    if asked <= 0 {
+        max
+    } else {
+        asked.min(max)
+    }
+}
+
+pub(super) fn open_token(frontend: &Frontend, namespace: &Namespace, token: &[u8]) -> Result<Bytes, ApiError> {
     if token.is_empty() {
         return Ok(Bytes::new());
     }
@@ -135,7 +143,7 @@ fn open_token(frontend: &Frontend, namespace: &Namespace, token: &[u8]) -> Resul
     Ok(opened?.after)
 }
 
-fn seal_token(frontend: &Frontend, namespace: &Namespace, after: Bytes) -> Result<Bytes, ApiError> {
+pub(super) fn seal_token(frontend: &Frontend, namespace: &Namespace, after: Bytes) -> Result<Bytes, ApiError> {
     if after.is_empty() {
         return Ok(after);
     }

@@ -20,10 +20,13 @@ static DESCRIPTORS: LazyLock<DescriptorPool> =
 const FIELDS: &[&str] = &[
     "activity_id",
     "any_caller",
+    "before_day",
     "build_id",
     "deployment_name",
     "dry_run",
     "endpoint",
+    "history_archival_state",
+    "history_archival_uri",
     "id",
     "identity",
     "job_id",
@@ -38,6 +41,7 @@ const FIELDS: &[&str] = &[
     "per_key",
     "permissions",
     "pollers",
+    "repair",
     "replaced_by",
     "replicas",
     "request_bytes",
@@ -63,6 +67,7 @@ pub(super) const VALUE_BYTES_MAX: usize = 1000;
 /// Names of the nested message fields that are also searched for `FIELDS`.
 const MESSAGES: &[&str] = &[
     "callers",
+    "config",
     "spec",
     "deployment_version",
     "execution",
@@ -102,6 +107,11 @@ fn collect(message: &DynamicMessage, found: &mut BTreeMap<String, String>) {
             found.extend(value.as_map().into_iter().flatten().take(VALUES_MAX).filter_map(exception));
         } else if field.name() == "update_queue_concurrency_limit" {
             found.extend(queue_total(value));
+        } else if field.name() == "workflow_ids" {
+            let ids = value.as_list().unwrap_or_default().iter().take(VALUES_MAX).filter_map(Value::as_str);
+            found.extend(
+                (1..).zip(ids).map(|(at, id)| (format!("workflow_id {at}"), truncate(id, VALUE_BYTES_MAX).into())),
+            );
         } else if field.name() == "unset_keys" {
             let keys = value.as_list().unwrap_or_default().iter().take(VALUES_MAX).filter_map(Value::as_str);
             found.extend(keys.map(|key| (key_name(key), "unset".into())));

@@ -6,8 +6,8 @@ use toml::Value;
 
 use super::dynamic::{self, Rule};
 use super::{
-    amount, live, Audit, Auth, Backup, Batches, Bootstrap, Callbacks, Config, Features, Frontend, Limits, Listen, Log,
-    Login, PeerTls, RaftConfig, StorageConfig, Tls, Traces, Web,
+    amount, live, Archive, Audit, Auth, Backup, Batches, Bootstrap, Callbacks, Config, Features, Frontend, Limits,
+    Listen, Log, Login, PeerTls, RaftConfig, StorageConfig, Tls, Traces, Web,
 };
 
 /// Returns every key with its doc comment, in the order of `docs/config.md`. Fields without a doc comment are nested
@@ -35,6 +35,7 @@ pub fn texts() -> impl Iterator<Item = (&'static str, &'static str)> {
         super::Deployments::TEXTS,
         Bootstrap::TEXTS,
         Backup::TEXTS,
+        Archive::TEXTS,
         Log::TEXTS,
         Traces::TEXTS,
     ];
@@ -164,6 +165,7 @@ mod tests {
             "auth.token_audience",
             "login.issuer",
             "login.client_secret_file",
+            "archive.storage",
             "audit.file",
             "backup.source_key_files",
             "backup.storage",

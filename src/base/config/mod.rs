@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use setting::amount;
 
 pub mod address;
+mod archive;
 mod audit;
 mod auth;
 mod backup;
@@ -37,6 +38,7 @@ mod traces;
 mod validate;
 mod web;
 
+pub use archive::Archive;
 pub use audit::Audit;
 pub use auth::{Auth, Permission, Role};
 pub use backup::Backup;
@@ -112,6 +114,7 @@ setting::section! {
         deployments: Deployments = Deployments::default();
         bootstrap: Bootstrap = Bootstrap::default();
         backup: Backup = Backup::default();
+        archive: Archive = Archive::default();
         log: Log = Log::default();
         traces: Traces = Traces::default();
         web: Web = Web::default();

@@ -27,6 +27,7 @@ pub(super) fn check(config: &Config) -> anyhow::Result<()> {
     config.peer_tls.files()?;
     config.auth.check(config.tls.ca.is_some())?;
     config.login.check(!config.auth.token_keys.is_empty())?;
+    config.archive.check(config.backup.storage.as_deref())?;
     config.traces.check()?;
     config.web.check()?;
     config.raft.check().map_err(Error::msg)?;

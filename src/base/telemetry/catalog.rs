@@ -64,6 +64,15 @@ pub const ALL: &[Metric] = &[
     ),
     total("everstep_backup_gaps_total", "Times that the continuous backup lost part of its restorable period."),
     total("everstep_backup_failures", "Failed updates of the continuous backup."),
+    // Archive.
+    total("everstep_archived_runs_total", "Runs that this node has uploaded to the archive."),
+    total("everstep_archive_failures_total", "Failed attempts to archive the waiting runs of a shard."),
+    total("everstep_archive_damaged_reads_total", "Reads that met a missing or damaged object of the archive."),
+    gauge(
+        "everstep_archive_due_time",
+        Unit::Seconds,
+        "Unix time at which the oldest waiting run of a led shard was due for the archive; 0 if none is due.",
+    ),
     // API, tags: operation, namespace, service_name; errors also error_type.
     counter("service_requests", "Requests received."),
     seconds("service_latency", "Time from a request's arrival to its response, including long polls."),

@@ -50,6 +50,7 @@ fn node_json(node: &NodeStatus) -> Value {
         "disk_full": node.disk_full,
         "disk_stalled": NodeState::of(node) == NodeState::DiskStalled,
         "broken_links": node.broken_links.iter().map(|to| json!({"node": to.node_id, "via": to.via})).collect::<Vec<_>>(),
+        "archive_error": Some(&node.archive_error).filter(|error| !error.is_empty()),
         "disk_free_bytes": node.disk_free_bytes,
         "log_sync_micros": node.log_sync_micros,
         "round_trips": node.round_trips.iter().map(|to| json!({"node": to.node_id, "micros": to.micros})).collect::<Vec<_>>(),
@@ -142,7 +143,7 @@ pub(super) fn to_table(status: &ClusterStatusResponse) -> String {
         table(&nodes),
         table(&shards),
         failover::role(status).map(|role| role + "\n").unwrap_or_default() + &survival::summary(status),
-        backup(status) + &lease(status) + &without_join(status) + &capacity(status),
+        backup(status) + &archive(status) + &lease(status) + &without_join(status) + &capacity(status),
         quarantined(status),
         problem_list(&problems(status))
     )
@@ -179,6 +180,11 @@ fn backup(status: &ClusterStatusResponse) -> String {
         "" => format!("The backup {state}."),
         error => format!("The backup {state}, and FAILS: {error}"),
     }
+}
+
+fn archive(status: &ClusterStatusResponse) -> String {
+    let failing = status.nodes.iter().filter(|node| !node.archive_error.is_empty());
+    String::from_iter(failing.map(|node| format!("\nArchiving FAILS on node {}: {}", node.node_id, node.archive_error)))
 }
 
 /// Formats the round-trip times from one node to the other live nodes.

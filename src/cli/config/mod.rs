@@ -13,6 +13,7 @@ use everstep_backup::Storages;
 use everstep_base::config::{document, Config};
 use everstep_base::output::Output;
 use everstep_base::tls::Section;
+use everstep_objectstore::{Keys, Storage};
 use everstep_storage::identity;
 use rustix::fs::{access, Access};
 use serde_json::json;
@@ -83,6 +84,8 @@ fn check(config: &Config) -> anyhow::Result<Vec<String>> {
     everstep_auth::check_files(&config.auth, &config.login)?;
     everstep_base::telemetry::traces::check(&config.traces)?;
     Storages::check(&config.backup)?;
+    config.archive.storage.as_deref().map(Storage::check).transpose().context("archive.storage")?;
+    Keys::read(&config.archive.key_files).context("archive.key_files")?;
     let data_dir = std::path::absolute(&config.data_dir)?;
     let existing = data_dir.ancestors().find(|folder| folder.exists()).unwrap_or(&data_dir);
     require_folder(existing).context("data_dir")?;

@@ -54,10 +54,16 @@ pub struct Args {
     /// Back up to this directory every second, so that a standby can follow.
     #[arg(long, value_name = "DIR")]
     backup: Option<String>,
+    /// Let namespaces archive their closed workflows in this directory.
+    #[arg(long, value_name = "DIR")]
+    archive: Option<String>,
+    /// How long a closed workflow waits before it is archived.
+    #[arg(long, value_name = "TIME", default_value = "1s", value_parser = duration::parse, requires = "archive")]
+    archive_delay: Duration,
     /// Make a new cluster the standby of the cluster that backs up to this directory.
     #[arg(long, value_name = "DIR")]
     standby_of: Option<String>,
-    /// File with the key that encrypts the backups of --backup and --standby-of.
+    /// File with the key that encrypts the backups of --backup and --standby-of, and the histories of --archive.
     #[arg(long = "key-file", value_name = "FILE")]
     key_files: Vec<PathBuf>,
     /// Keep the data in this directory. Default: a temporary directory that is deleted at exit.
@@ -190,6 +196,10 @@ pub(super) async fn run(args: Args) -> anyhow::Result<()> {
     config.backup.key_files = args.key_files;
     // Otherwise the supervisor would keep restarting nodes that cannot read their keys.
     backup::Keys::read(&config.backup.key_files).context("--key-file")?;
+    if let Some(storage) = args.archive {
+        (config.archive.storage, config.archive.delay) = (Some(storage), args.archive_delay);
+        config.archive.key_files.clone_from(&config.backup.key_files);
+    }
     let geography = Geography { locations: args.locations, standby_of: args.standby_of };
     run_plan(Plan { nodes, directory, ports, config, geography, restart, tls: args.tls, warnings }).await
 }

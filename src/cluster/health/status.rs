@@ -86,6 +86,7 @@ impl Server {
             log_sync_micros: micros(self.groups.log_sync_time()),
             round_trips: self.directory.peers.nodes().into_iter().filter_map(round_trip).collect(),
             backup: self.backup_status(),
+            archive_error: self.archive_errors.lock().values().next().cloned().unwrap_or_default(),
             location: metadata.node.location.clone(),
             standby_error: self.standby_error(),
             fencing: Some(self.fencing()),

@@ -413,7 +413,7 @@ fn missing(
 ) -> Result<Option<op::Op>, BootstrapError> {
     let rows = server.directory.local(SYSTEM_SHARD).expect("the system shard was started above");
     let Some(found) = tables::namespace_by_name(&rows, &request.namespace)? else {
-        let register = op::RegisterNamespace { request: Some(request.clone()) };
+        let register = op::RegisterNamespace { request: Some(request.clone()), archive_root: None };
         return Ok(Some(op::Op { kind: Some(op::op::Kind::RegisterNamespace(register)) }));
     };
     let mut add = search_attributes.clone();

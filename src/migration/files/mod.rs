@@ -56,8 +56,12 @@ pub async fn import(target: &Server, paths: &[PathBuf]) -> anyhow::Result<Report
     ensure!(target.is_everstep(), "--address: {target} is not an Everstep cluster that can import");
     let config =
         Some(NamespaceConfig { workflow_execution_retention_ttl: Some(duration(TIMEOUT_MAX)), ..Default::default() });
-    let begun =
-        target.change_import(0, Kind::BeginImport(BeginImport { info: None, config, history_files: true })).await;
+    let begun = target
+        .change_import(
+            0,
+            Kind::BeginImport(BeginImport { info: None, config, history_files: true, archive_root: None }),
+        )
+        .await;
     let namespace = begun.context("history files need a namespace of their own, which this command creates")?;
     let limits = Limits::from_proposal(target.migration().await?.limits.as_ref());
     let trial = Trial { namespace: NamespaceMetadata { id: namespace.id, ..Default::default() }, limits };

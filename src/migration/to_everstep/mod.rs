@@ -162,8 +162,10 @@ async fn put_namespace(migration: &Migration, schedules: &BTreeSet<String>) -> a
     if !schedules.is_empty() {
         data.insert(given_up::KEY.into(), given_up::value(schedules));
     }
-    let begun =
-        migration.target.change_import(0, Kind::BeginImport(BeginImport { info, config, history_files: false })).await;
+    let begun = migration
+        .target
+        .change_import(0, Kind::BeginImport(BeginImport { info, config, history_files: false, archive_root: None }))
+        .await;
     begun.context("cannot create the namespace")
 }
 

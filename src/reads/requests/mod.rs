@@ -1,5 +1,6 @@
 //! Reads as messages, so that they can run on whichever node has the rows.
 
+mod archive;
 mod concurrency;
 mod deployments;
 mod entities;
@@ -99,6 +100,7 @@ reads! {
     GetJob, FindTargets, CountTargets, ResolveTarget, FindUnreachedRun, PlanReset,
     CountOtherRoutings, CountUnregistered, CountShardsWithPinned, FindPinningSchedules, CountRunning, CountBacklogs,
     GetShard, GetTimeZones, ListQuarantines, GetQuarantines, GetLimitsVersion, CountOverLimits, FindHolders,
+    GetStub, CountStubs, ListArchiveFiles, CountWaiting,
 }
 
 macro_rules! sums {

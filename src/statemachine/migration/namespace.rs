@@ -11,7 +11,7 @@ use crate::state::migration::Stage;
 use crate::state::{Migration, Namespace, Sweep};
 use crate::system::{namespace, sweep};
 use crate::time::{duration, DAY};
-use crate::{checked, tables, Context, Reject};
+use crate::{archive, checked, tables, Context, Reject};
 
 fn stage(row: &Namespace) -> Option<Stage> {
     row.migration.map(|migration| migration.stage())
@@ -56,16 +56,17 @@ pub(super) fn begin(ctx: &mut Context<'_, '_>, op: &BeginImport) -> Decided<answ
     let (id, state) = (row.id.clone(), state as i32);
     row.info = Some(NamespaceInfo { name, state, description, owner_email, data, id, ..Default::default() });
     row.config = Some(NamespaceConfig {
-        bad_binaries: Some(config.bad_binaries.unwrap_or_default()),
+        bad_binaries: Some(config.bad_binaries.clone().unwrap_or_default()),
         ..namespace::config(config.workflow_execution_retention_ttl.unwrap_or_else(|| duration(DAY)))
     });
+    archive::settings::import(ctx, &mut row, &config, &op.archive_root)?;
     let retention = namespace::retention(&row);
     if !is_new && !op.history_files && retention != retention_before {
         if let Some(migration) = row.migration.as_mut().filter(|_| retention > retention_before) {
             // The copies of some closed runs may have expired.
             migration.copied_until = 0;
         }
-        sweep::begin(ctx, &mut row, Sweep { retention, ..Default::default() })?;
+        sweep::begin_retention(ctx, &mut row)?;
     }
     Ok(store(ctx, row))
 }

@@ -145,7 +145,7 @@ pub(super) fn of_op(kind: &Kind) -> (Option<Subject>, Role) {
         }
         Kind::Batch(batch::Op { kind: Some(batch::op::Kind::Advance(_)) }) => Role::Work,
         Kind::Nexus(nexus::Op { kind: Some(nexus::op::Kind::Settle(_)) }) => Role::Work,
-        Kind::ChangeRetention(_) | Kind::DropNamespace(_) | Kind::MakePostings(_) => Role::Sweep,
+        Kind::ChangeRetention(_) | Kind::DropNamespace(_) | Kind::MakePostings(_) | Kind::Archive(_) => Role::Sweep,
         Kind::Migration(migration::Op { kind: Some(migration::op::Kind::Wake(_)), .. }) => Role::Sweep,
         _ => Role::Call,
     };
@@ -232,7 +232,7 @@ fn of_kind(kind: &Kind) -> Option<Subject> {
         | Kind::MakePostings(_) => None,
         Kind::AckOutbox(_) | Kind::Release(_) | Kind::Resync(_) | Kind::TimeZones(_) | Kind::CopyLimits(_) => None,
         Kind::Standby(_) | Kind::SealShard(_) | Kind::AssignSlots(_) | Kind::RetireShard(_) => None,
-        Kind::Concurrency(_) => None,
+        Kind::Concurrency(_) | Kind::Archive(_) => None,
         // The system shard has no subjects.
         Kind::PutSettings(_) | Kind::SetReplicas(_) | Kind::ChangeShards(_) => None,
         Kind::InitCluster(_) | Kind::PutNode(_) | Kind::JoinNode(_) | Kind::RemoveNode(_) | Kind::FinishNode(_) => None,

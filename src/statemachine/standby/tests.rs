@@ -111,7 +111,7 @@ fn a_standby_takes_namespaces_but_not_members_from_its_primary() {
         workflow_execution_retention_period: Some(duration(100_000 * SECOND)),
         ..Default::default()
     };
-    pair.at_primary(OpKind::RegisterNamespace(op::RegisterNamespace { request: Some(request) }));
+    pair.at_primary(OpKind::RegisterNamespace(op::RegisterNamespace { request: Some(request), archive_root: None }));
     pair.replay(0);
     assert!(tables::namespace_by_name(&pair.standby, "orders").expect("readable").is_some());
     assert_eq!(data(&pair.standby), data(&pair.primary.kv));

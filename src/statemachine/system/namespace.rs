@@ -13,7 +13,7 @@ use crate::state::Sweep;
 use crate::system::sweep;
 use crate::time::{duration, nanos_or_zero, timestamp, DAY};
 use crate::visibility::attributes;
-use crate::{checked, state, tables, Context, Effect, Reject};
+use crate::{archive, checked, state, tables, Context, Effect, Reject};
 
 pub const SYSTEM_NAME: &str = "temporal-system";
 pub const SYSTEM_ID: &str = "32049b68-7872-4094-8e63-d0dd59896a83";
@@ -29,7 +29,13 @@ pub fn register(ctx: &mut Context<'_, '_>, op: checked::RegisterNamespace<'_>) -
         )
         .into());
     }
-    let namespace = create(ctx, request);
+    let mut namespace = create(ctx, request);
+    if archive::settings::change(ctx, &mut namespace, &archive::settings::of_registration(request), &op.archive_root)? {
+        sweep::begin_retention(ctx, &mut namespace)?;
+    }
+    if namespace.archival.is_some() {
+        put(ctx, &namespace);
+    }
     crate::settings::adopt(ctx, &request.namespace, &namespace.id)?;
     Ok(answer::Kind::Namespace(NamespaceAnswer { namespace: Some(namespace) }))
 }
@@ -105,9 +111,9 @@ pub fn update(ctx: &mut Context<'_, '_>, op: checked::UpdateNamespace<'_>) -> De
     let retention_before = retention(&row);
     update_info(&mut row, request)?;
     update_config(ctx, &mut row, request)?;
-    let retention = retention(&row);
-    if retention != retention_before {
-        sweep::begin(ctx, &mut row, Sweep { retention, ..Default::default() })?;
+    let wanted = request.config.clone().unwrap_or_default();
+    if archive::settings::change(ctx, &mut row, &wanted, &op.archive_root)? || retention(&row) != retention_before {
+        sweep::begin_retention(ctx, &mut row)?;
     }
     put(ctx, &row);
     Ok(answer::Kind::Namespace(NamespaceAnswer { namespace: Some(row) }))

@@ -36,6 +36,7 @@ mod tests {
                 namespace: "orders".into(),
                 ..Default::default()
             }),
+            archive_root: None,
         };
         harness.propose(Kind::RegisterNamespace(register));
         let named = || SetNamespaceLimits { namespace: "orders".into(), ..Default::default() };

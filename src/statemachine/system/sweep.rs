@@ -1,4 +1,4 @@
-//! Sweeps: changes to all runs of a namespace (retention, deletion, the end of an import). A sweep is recorded in the namespace's row until
+//! Sweeps: changes to all runs of a namespace (retention, archival, deletion, the end of an import). A sweep is recorded in the namespace's row until
 //! every data shard has applied it to its runs, page by page. The leader of the system shard drives it (`effects`), and
 //! its successor continues from the row.
 
@@ -16,6 +16,12 @@ pub fn begin(ctx: &Context<'_, '_>, row: &mut Namespace, sweep: Sweep) -> Decide
     row.sweeps += 1;
     row.sweep = Some(Sweep { number: row.sweeps, ..sweep });
     Ok(())
+}
+
+/// Starts the sweep that gives closed runs the namespace's retention, and hands them to its archive.
+pub fn begin_retention(ctx: &Context<'_, '_>, row: &mut Namespace) -> Decided<()> {
+    let retention = super::namespace::retention(row);
+    begin(ctx, row, Sweep { retention, ..Default::default() })
 }
 
 /// Records that a shard has finished a sweep. After the last shard the sweep ends, and a deleted namespace is removed.
@@ -36,7 +42,11 @@ pub fn end(ctx: &mut Context<'_, '_>, op: &EndSweep) -> Decided<answer::Kind> {
     if over && drop {
         remove(ctx, &row)?;
     } else if over && wakes {
-        super::namespace::put(ctx, &Namespace { migration: None, ..row });
+        row.migration = None;
+        if row.archival.is_some() {
+            begin_retention(ctx, &mut row)?;
+        }
+        super::namespace::put(ctx, &row);
     } else {
         tables::put_namespace(ctx.txn, &row);
     }

@@ -137,6 +137,9 @@ tables! {
     Fence = 124, Owned, Nowhere, None;
     Holder = 125, Owned, BeforeEnd(26), None;
     HolderCount = 126, Owned, Nowhere, None;
+    ArchiveWaiting = 127, Queue, BeforeEnd(18), None;
+    ArchiveStub = 128, Owned, BeforeEnd(18), None;
+    ArchiveFile = 129, Owned, Nowhere, None;
 }
 
 /// Returns the message type for weighing a row's value, if user input determines how costly the value is to decode.

@@ -9,6 +9,7 @@
 //! All integers are big-endian, so byte order is numeric order. See docs/internals/adr/0001-key-layout.md.
 
 mod api_keys;
+mod archive;
 mod batches;
 mod callbacks;
 mod catalog;
@@ -36,6 +37,7 @@ mod unfinished;
 mod visible;
 
 pub use api_keys::{api_key, api_keys, delete_api_key, put_api_key};
+pub use archive::*;
 pub use batches::*;
 pub use callbacks::{callback, callbacks, delete_callback, put_callback};
 pub use catalog::{shape_of, slot_of_key, Role, Table};

@@ -191,6 +191,7 @@ fn project_row(mut row: Row) -> Row {
         root: None,
         retention: 0,
         retention_deadline: 0,
+        is_for_archive: false,
         run_deadline: 0,
         first_task_deadline: 0,
         create_request_id: String::new(),

@@ -6,6 +6,7 @@
 //! must give the same output in every [`harness::Mode`]: with each op twice in the log, with lost effects, and with the
 //! store reopened after every line. src/raft/scripts_test.rs runs the reopening mode on a real store.
 
+pub mod archive;
 mod batches;
 mod callbacks;
 mod changes;

@@ -32,7 +32,10 @@ pub(super) fn step(script: &mut Script, verb: &str, words: &Words<'_>) -> bool {
     let name = words.pairs.first().map(|pair| pair.0).unwrap_or_default();
     match verb {
         "cluster" => cluster(script, name.parse().expect("a number")),
-        "register" => call(script, Kind::RegisterNamespace(op::RegisterNamespace { request: Some(request(name)) })),
+        "register" => call(
+            script,
+            Kind::RegisterNamespace(op::RegisterNamespace { request: Some(request(name)), archive_root: None }),
+        ),
         "update-namespace" => call(script, update(name, words)),
         "delete-namespace" => {
             let keep_for = seconds(words.get("keep", "0s"));
@@ -86,7 +89,7 @@ fn update(name: &str, words: &Words<'_>) -> Kind {
         }),
         ..Default::default()
     };
-    Kind::UpdateNamespace(op::UpdateNamespace { request: Some(request) })
+    Kind::UpdateNamespace(op::UpdateNamespace { request: Some(request), archive_root: None })
 }
 
 fn call(script: &mut Script, kind: Kind) {

@@ -211,6 +211,7 @@ pub fn effects(effects: &[Effect], now: i64) -> String {
             Effect::CancelActivity { control_queue, .. } => Some(format!("cancel command on {control_queue}")),
             Effect::NexusReady => Some("nexus request ready".to_owned()),
             Effect::CallbackReady => Some("callback ready".to_owned()),
+            Effect::ArchiveFlushed => Some("archive flushed".to_owned()),
             Effect::BatchReady => Some("batch ready".to_owned()),
             Effect::Quarantined(row) => Some(format!("{} quarantined", row.subject.clone().unwrap_or_default().id)),
             _ => None,

@@ -171,6 +171,7 @@ impl Script {
             verb if schedules::step(self, verb, &words) => {}
             verb if failures::step(self, verb, &words) => {}
             verb if super::places::step(self, verb, &words) => {}
+            verb if super::archive::step(self, verb, &words) => {}
             verb if batches::step(self, verb, &words) => {}
             verb if standalone::step(self, verb, &words) => {}
             verb if deployments::step(self, verb, &words) => {}

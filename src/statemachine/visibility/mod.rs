@@ -4,7 +4,7 @@
 pub mod attributes;
 pub mod postings;
 
-use proto::temporal::api::common::v1::{Priority, WorkflowExecution, WorkflowType};
+use proto::temporal::api::common::v1::{WorkflowExecution, WorkflowType};
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 
 use crate::deployment::evolve::count_pin;
@@ -22,17 +22,16 @@ pub fn write(ctx: &mut Context<'_, '_>, run: &mut Run) -> Result<(), Fault> {
     run.row.visible = true;
     run.row.visible_sort_time = time;
     count_pin(ctx.txn, run);
-    let mut info = info(&run.row);
-    if let Some(priority) = run.row.priority.as_ref().filter(|_| ctx.has(Rule::PriorityAttributes)) {
-        add_priority(&mut info, priority);
-    }
+    let info = if ctx.has(Rule::PriorityAttributes) { info_with_priority(&run.row) } else { info(&run.row) };
     let new = (key(run, closed), Visible { info: Some(info) });
     change(ctx, old.as_ref(), Some(&new))?;
     Ok(())
 }
 
-/// Adds the keys that a run sets as search attributes.
-fn add_priority(info: &mut WorkflowExecutionInfo, priority: &Priority) {
+/// Like [`info`], with the run's priority key and fairness key as search attributes.
+pub fn info_with_priority(row: &Row) -> WorkflowExecutionInfo {
+    let mut info = info(row);
+    let Some(priority) = &row.priority else { return info };
     let mut add =
         |name: &str, value| info.search_attributes.get_or_insert_default().indexed_fields.insert(name.into(), value);
     if !priority.fairness_key.is_empty() {
@@ -41,6 +40,7 @@ fn add_priority(info: &mut WorkflowExecutionInfo, priority: &Priority) {
     if priority.priority_key != 0 {
         add(attributes::PRIORITY_KEY, keywords::payload("Int", priority.priority_key.to_string()));
     }
+    info
 }
 
 /// Removes a run's visibility row.

@@ -8,7 +8,7 @@ use super::{cleanup, close, retention, task, Run};
 use crate::op::{answer, Done};
 use crate::reject::Decided;
 use crate::time::SECOND;
-use crate::{callback, checked, child, quarantine, tables, visibility};
+use crate::{archive, callback, checked, child, quarantine, tables, visibility};
 use crate::{Context, Effect, Rule};
 
 const REASON: &str = "Delete workflow execution";
@@ -19,10 +19,12 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: checked::DeleteWorkflow<'_>) -> Dec
     let namespace = op.namespace;
     let run = Run::load(ctx, &namespace.id, &op.workflow_id, &op.run_id)?;
     let waits = ctx.has(Rule::Nexus) && run.row.callbacks > 0 && !quarantine::is_quarantined(ctx)?;
-    match terminate(ctx, run)? {
-        Some(run) if waits && callback::owes_completion(ctx, &run)? => retention::shorten(ctx, run, COMPLETION_TIME),
-        Some(run) => remove(ctx, run)?,
-        None => {}
+    if let Some(run) = terminate(ctx, run)? {
+        archive::note_deletion(ctx, &run)?;
+        match waits && callback::owes_completion(ctx, &run)? {
+            true => retention::shorten(ctx, run, COMPLETION_TIME)?,
+            false => remove(ctx, run)?,
+        }
     }
     Ok(answer::Kind::Done(Done {}))
 }

@@ -1,22 +1,23 @@
-//! Retention: closed runs are kept for the retention of their namespace and then deleted.
+//! Retention: closed runs are kept for the retention of their namespace, and until they are archived, and then deleted.
 
 use super::{delete, Run};
 use crate::op::{answer, ChangeRetention, SweepAnswer};
 use crate::reject::Decided;
 use crate::state::NamespaceHere;
 use crate::tables::{self, DeadlineKey, DeadlineKind, List};
-use crate::{paging, quarantine, Context};
+use crate::{archive, paging, quarantine, Context};
 
 /// Maximum number of runs that one op examines.
 const PAGE_MAX: u32 = 1024;
 
 /// Arms the deletion of a run that has just closed, using the latest retention that the shard knows for its namespace.
 pub fn arm(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<()> {
-    let latest = tables::namespace_here(ctx.txn, &run.row.namespace_id)?.retention;
-    if latest > 0 {
-        run.row.retention = latest;
+    let here = tables::namespace_here(ctx.txn, &run.row.namespace_id)?;
+    if here.retention > 0 {
+        run.row.retention = here.retention;
     }
     set(ctx, run);
+    archive::waiting::begin(ctx, &here, run);
     Ok(())
 }
 
@@ -35,14 +36,17 @@ pub fn deadline(run: &Run) -> DeadlineKey {
 /// Deletes a run whose retention has ended.
 pub fn expire(ctx: &mut Context<'_, '_>, key: &DeadlineKey) -> Decided<()> {
     let Some(row) = tables::run(ctx.txn, key.run)? else { return Ok(()) };
-    let run = Run::new(key.run, row);
+    let mut run = Run::new(key.run, row);
     if run.is_open() || run.row.retention_deadline != key.due {
         return Ok(());
     }
-    delete::remove(ctx, run)
+    match archive::waiting::holds_back(ctx, &mut run)? {
+        true => Ok(()),
+        false => delete::remove(ctx, run),
+    }
 }
 
-/// Applies a changed retention to a page of closed runs. Open runs get it when they close.
+/// Applies a changed retention or archival to a page of closed runs. Open runs get them when they close.
 pub fn change(ctx: &mut Context<'_, '_>, op: &ChangeRetention) -> Decided<answer::Kind> {
     let here = tables::namespace_here(ctx.txn, &op.namespace_id)?;
     if here.retention != op.retention {
@@ -57,8 +61,9 @@ pub fn change(ctx: &mut Context<'_, '_>, op: &ChangeRetention) -> Decided<answer
     let handled = paging::each_item(ctx, &keys, |ctx, key| {
         let work = |ctx: &mut Context<'_, '_>| {
             let Some(row) = tables::run(ctx.txn, key.run)? else { return Ok(()) };
-            if key.closed && row.retention != op.retention {
-                change_one(ctx, Run::new(key.run, row), op.retention);
+            let mut run = Run::new(key.run, row);
+            if key.closed && (archive::waiting::begin(ctx, &here, &mut run) || run.row.retention != op.retention) {
+                change_one(ctx, run, op.retention)?;
                 ctx.txn.budget.check()?;
                 changed += 1;
             }
@@ -70,19 +75,22 @@ pub fn change(ctx: &mut Context<'_, '_>, op: &ChangeRetention) -> Decided<answer
 }
 
 /// Has a closed run deleted after `time` at the latest.
-pub fn shorten(ctx: &mut Context<'_, '_>, run: Run, time: i64) {
+pub fn shorten(ctx: &mut Context<'_, '_>, run: Run, time: i64) -> Decided<()> {
     let due = ctx.now.saturating_add(time);
     if !(1..=due).contains(&run.row.retention_deadline) {
         let retention = due.saturating_sub(run.row.close_time).max(1);
-        change_one(ctx, run, retention);
+        change_one(ctx, run, retention)?;
     }
+    Ok(())
 }
 
-fn change_one(ctx: &mut Context<'_, '_>, mut run: Run, retention: i64) {
+fn change_one(ctx: &mut Context<'_, '_>, mut run: Run, retention: i64) -> Decided<()> {
+    archive::waiting::forget_deadline(ctx, &run)?;
     if run.row.retention_deadline != 0 {
         deadline(&run).delete(ctx.txn);
     }
     run.row.retention = retention;
     set(ctx, &mut run);
     tables::put_run(ctx.txn, run.key, &run.row);
+    Ok(())
 }

@@ -14,6 +14,7 @@ use proto::temporal::api::operatorservice::v1::{
 use proto::temporal::api::workflowservice::v1::{
     CountWorkflowExecutionsRequest, DescribeNamespaceRequest, UpdateNamespaceRequest,
 };
+use statemachine::archive::settings::is_enabled;
 use statemachine::time::nanos_or_zero;
 
 use super::error::ErrorPage;
@@ -51,6 +52,7 @@ pub(crate) async fn page(Extension(api): User, Path(namespace): Path<String>) ->
             (detail("Description", &info.description))
             (detail("Owner", &info.owner_email))
             (detail("Closed workflows are kept for", &retention))
+            @if is_enabled(&config) { (detail("Closed workflows are archived in", &config.history_archival_uri)) }
         }
         @if may_change {
             div.tools {
@@ -136,7 +138,10 @@ async fn ask_if_shorter(
         .count;
     let title = format!("Shorten the retention from {} to {}?", input::duration_text(old), input::duration_text(new));
     let content = html! {
-        p { b { "This deletes " (counted(count, "closed workflow")) " now" } ", for good, and the others once they are as old." }
+        p { b { "This deletes " (counted(count, "closed workflow")) " now" }
+            @if is_enabled(&stored) { ", and the others once they are as old. They stay in the archive." }
+            @else { ", for good, and the others once they are as old." }
+        }
         (hidden("form", form))
     };
     let form = confirmation(&Tab::Settings.link(namespace), content, submit_drastic("Shorten the retention"));

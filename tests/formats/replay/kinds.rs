@@ -39,7 +39,10 @@ const ADDED: &[(&str, &[&str])] = &[
             "time_zones",
         ],
     ),
-    ("0.4.0", &["change_shards", "concurrency", "copy_limits", "put_settings", "retire_shard", "set_replicas"]),
+    (
+        "0.4.0",
+        &["archive", "change_shards", "concurrency", "copy_limits", "put_settings", "retire_shard", "set_replicas"],
+    ),
 ];
 
 /// Kinds that no release writes to a log.

@@ -57,6 +57,13 @@ impl Site {
         self
     }
 
+    /// Lets namespaces archive, with any retention.
+    pub fn with_archive(mut self) -> Self {
+        let archive = format!("archive = {{ storage = 's3://backups/archive', delay = '{}s' }}\n", pick(&[1, 2, 10]));
+        self.settings.insert_str(0, &(archive + "limits = { retention_min = '1s' }\n"));
+        self
+    }
+
     /// Replaces `peers` by `join` on all nodes.
     pub fn forget_founders(&mut self) {
         self.founders = 0..=0;

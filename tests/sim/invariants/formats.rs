@@ -11,7 +11,7 @@ use crate::{require, Checked};
 const NAME: &str = "formats";
 
 /// The tables that the first format does not have.
-const NEWER_TABLES: [(Table, Rule); 29] = [
+const NEWER_TABLES: [(Table, Rule); 32] = [
     (Table::Posting, Rule::ListIndex),
     (Table::PostingsMade, Rule::ListIndex),
     (Table::Schedule, Rule::Schedules),
@@ -41,6 +41,9 @@ const NEWER_TABLES: [(Table, Rule); 29] = [
     (Table::OperationExecution, Rule::Nexus),
     (Table::OperationRequest, Rule::Nexus),
     (Table::OperationId, Rule::Nexus),
+    (Table::ArchiveWaiting, Rule::Archival),
+    (Table::ArchiveStub, Rule::Archival),
+    (Table::ArchiveFile, Rule::Archival),
 ];
 
 pub fn check_order(before: Format, after: Format) -> Checked {

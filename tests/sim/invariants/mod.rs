@@ -5,6 +5,7 @@ pub mod activities_end_once;
 pub mod activity_ids;
 pub mod answered;
 pub mod append_only;
+pub mod archived;
 pub mod batches;
 pub mod budget;
 pub mod buffered;

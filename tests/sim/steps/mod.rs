@@ -2,6 +2,7 @@
 //! whatever state it finds the world.
 
 pub mod activities;
+mod archive;
 pub mod batches;
 pub mod callbacks;
 pub mod clients;
@@ -185,6 +186,7 @@ kinds! {
     PutSettings 1 Members since LiveSettings => settings::put,
     CopyLimits 2 Members since LiveSettings => settings::copy,
     LimitConcurrency 3 Members since KeyConcurrency => concurrency::limit,
+    Archive 6 Members since Archival => archive::any,
     Split 2 Members since Splits => splits::split_a_copy,
     SealCluster 1 Members since Standby => standby::seal_and_unseal,
     Standby 2 Members since Standby => standby::begin_or_promote,

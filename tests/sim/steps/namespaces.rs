@@ -46,7 +46,11 @@ pub fn refresh(world: &mut World, random: &mut Random) -> Checked {
         let row = sound(tables::namespace_by_name(&world.shards[SYSTEM].kv, &name))?;
         if row.is_none() {
             let request = Some(registration(world, &name));
-            world.call_in_turn(random, SYSTEM, Kind::RegisterNamespace(op::RegisterNamespace { request }))?;
+            world.call_in_turn(
+                random,
+                SYSTEM,
+                Kind::RegisterNamespace(op::RegisterNamespace { request, archive_root: None }),
+            )?;
         }
         if row.is_none_or(|row| row.search_attributes.len() < CUSTOM_ATTRIBUTES.len()) {
             let add = CUSTOM_ATTRIBUTES.map(|(name, kind)| (name.to_owned(), kind as i32)).into();
@@ -68,7 +72,7 @@ pub fn register(world: &mut World, random: &mut Random) -> Checked {
             data: draw.rarely(|draw| (draw.text("key"), draw.text("value"))).into_iter().collect(),
             ..registration(draw.world, &name(draw, 10))
         };
-        Kind::RegisterNamespace(op::RegisterNamespace { request: Some(request) })
+        Kind::RegisterNamespace(op::RegisterNamespace { request: Some(request), archive_root: None })
     };
     call(world, random, make)
 }
@@ -97,7 +101,7 @@ pub fn update(world: &mut World, random: &mut Random) -> Checked {
             delete_bad_binary: draw.maybe(10, |draw| draw.name("bad")).unwrap_or_default(),
             ..Default::default()
         };
-        Kind::UpdateNamespace(op::UpdateNamespace { request: Some(request) })
+        Kind::UpdateNamespace(op::UpdateNamespace { request: Some(request), archive_root: None })
     };
     // Even a refused request counts, because a later retry may be accepted.
     call(world, random, make)?;

@@ -13,8 +13,8 @@ use statemachine::time::{DAY, SECOND};
 use statemachine::{Rule, TaskType};
 
 use super::{
-    activities, batches, callbacks, clients, commands, delivery, deployments, failures, formats, nexus, operations,
-    operators, schedules, standalone, sweeps, tasks,
+    activities, archive, batches, callbacks, clients, commands, delivery, deployments, failures, formats, nexus,
+    operations, operators, schedules, standalone, sweeps, tasks,
 };
 use crate::settings::with_full_budget;
 use crate::targets::Target;
@@ -59,7 +59,8 @@ pub fn carry_out(world: &mut World, random: &mut Random) -> Checked {
     invariants::check_all(world, random)?;
     invariants::answered::check(world)?;
 
-    if world.ledger.retention_max > KEPT_MAX || random.percent(25) {
+    let deletes_namespaces = world.ledger.retention_max > KEPT_MAX || random.percent(25);
+    if deletes_namespaces {
         delete_namespaces(world, random)?;
     } else {
         end_all(world, random)?;
@@ -70,6 +71,9 @@ pub fn carry_out(world: &mut World, random: &mut Random) -> Checked {
     invariants::check_all(world, random)?;
     for shard in world.data_shards() {
         deployments::replace_copies(world, random, shard, &[])?;
+        if !deletes_namespaces {
+            until_done(|| archive::prune(world, random, shard))?;
+        }
     }
     invariants::nothing_left::check(world)
 }
@@ -149,6 +153,7 @@ fn settle(world: &mut World, random: &mut Random) -> Checked {
                 world.call(random, shard, Kind::AckOutbox(AckOutbox { ids }))?;
             }
             nexus::drop_orphans(world, random, shard)?;
+            until_done(|| archive::upload(world, random, shard))?;
             until_done(|| callbacks::settle_one(world, random, shard))?;
             until_done(|| {
                 let is_due =

@@ -81,3 +81,9 @@ fn settings_reach_every_shard_during_faults() {
 fn concurrency_limits_hold_during_faults() {
     passes(&["3000001"], "held places");
 }
+
+#[test]
+fn archived_histories_outlast_a_restore_and_a_prune() {
+    passes(&["4000000"], "compared histories");
+    passes(&["4000001"], "pruned orders");
+}

@@ -29,7 +29,7 @@ const PERSISTENCE: &str = "there is no separate database";
 const CONSTANT: &str = "Temporal's default applies";
 const PER_NODE: &str =
     "limits count for each node: divide the value by the number of nodes, and set it in `[frontend]`";
-const ARCHIVAL: &str = "closed workflows are deleted when their retention ends";
+const ARCHIVAL: &str = "set `archive.storage`, and enable archival for each namespace";
 const VISIBILITY: &str = "lists are built in";
 const CACHES: &str = "there is no such cache";
 const MANY_HOSTS: &str = "Everstep has one limit for all roles of a node";

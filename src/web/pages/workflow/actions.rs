@@ -42,10 +42,12 @@ pub(super) fn buttons(api: &Api, run: &Run, described: &Described) -> Markup {
                     p { "It ends at once, without cleaning up. Its children follow their parent close policy." } (reason_field())
                 }))
             }))
+        } @else if described.is_archived {
+            a #again.button.main href=(again) { "Start again" }
         } @else {
             a #again.button.main href=(again) { "Start again" }
             (reset)
-            (drastic("delete", "Delete", "Delete this run", &to("delete"), html! { p { "Its history is removed for good." } }))
+            (drastic("delete", "Delete", "Delete this run", &to("delete"), html! { p { "Its history is removed for good. If the namespace has archived the run, that copy stays." } }))
         }
     }
 }

@@ -25,7 +25,9 @@ use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::enums::v1::WorkflowExecutionStatus;
 use proto::temporal::api::history::v1::HistoryEvent;
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
-use proto::temporal::api::workflowservice::v1::{DescribeWorkflowExecutionRequest, DescribeWorkflowExecutionResponse};
+use proto::temporal::api::workflowservice::v1::{
+    DescribeWorkflowExecutionRequest, DescribeWorkflowExecutionResponse, GetWorkflowExecutionHistoryRequest,
+};
 use serde::Deserialize;
 use tonic::Status;
 
@@ -69,6 +71,8 @@ struct Described {
     info: WorkflowExecutionInfo,
     /// The rest of the response, without its `workflow_execution_info`.
     rest: DescribeWorkflowExecutionResponse,
+    /// Only the archive has the run.
+    is_archived: bool,
 }
 
 impl Described {
@@ -101,7 +105,16 @@ impl Run {
 
     async fn describe(&self, api: &Api) -> Result<Described, Status> {
         let mut rest = api.describe_workflow_execution(self.describe_request()).await?;
-        Ok(Described { info: rest.workflow_execution_info.take().unwrap_or_default(), rest })
+        let info = rest.workflow_execution_info.take().unwrap_or_default();
+        let first_event = GetWorkflowExecutionHistoryRequest {
+            namespace: self.namespace.clone(),
+            execution: info.execution.clone(),
+            maximum_page_size: 1,
+            ..Default::default()
+        };
+        let is_archived = info.close_time.is_some()
+            && api.get_workflow_execution_history(first_event).await.is_ok_and(|page| page.archived);
+        Ok(Described { info, rest, is_archived })
     }
 
     async fn events(&self, api: &Api, range: RangeInclusive<i64>) -> Result<Vec<HistoryEvent>, Status> {
@@ -137,6 +150,7 @@ impl Run {
             p #subtitle.soft {
                 (info.r#type.as_ref().map_or("", |kind| &kind.name))
                 @if summary.is_some() { " · " (payloads::summary(summary)) }
+                @if described.is_archived { " · archived" }
             }
             nav #views.tabs aria-label="Views of the workflow" {
                 @for (view, name, link) in views { a href=(link) aria-current=[(view == current).then_some("page")] { (name) } }

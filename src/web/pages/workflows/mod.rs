@@ -1,6 +1,7 @@
 //! `/namespaces/{namespace}/workflows`: the workflow list, with search, counts, columns, saved views and batch
 //! operations.
 
+mod archived;
 mod change_many;
 mod columns;
 mod confirm;
@@ -18,6 +19,7 @@ use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use proto::temporal::api::workflowservice::v1::{CountWorkflowExecutionsResponse, ListWorkflowExecutionsRequest};
 use tonic::{Code, Status};
 
+pub(crate) use self::archived::page as archived;
 pub(crate) use self::change_many::change;
 use self::search::{Search, PERIODS};
 pub(crate) use self::start::{form as start_form, start};
@@ -75,6 +77,7 @@ pub(crate) async fn page(
     };
     let body = html! {
         (heading(html! { "Workflows" }, html! {
+            (archived::button(&api, &namespace).await)
             @if api.may("StartWorkflowExecution", &namespace) {
                 a.button.main href=(workflows_link(&namespace).page("start")) { "Start a workflow" }
             }

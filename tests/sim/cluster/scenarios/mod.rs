@@ -1,5 +1,6 @@
 //! What happens in a run. The seed's last digit chooses the scenario, and the seed all its details.
 
+mod archive;
 mod concurrency;
 mod failover;
 mod growth;
@@ -13,8 +14,19 @@ const FIRST_OF_GROWTH: u64 = 1_000_000;
 const FIRST_OF_SETTINGS: u64 = 2_000_000;
 /// The seeds from this one on have concurrency limits.
 const FIRST_OF_CONCURRENCY: u64 = 3_000_000;
+/// The seeds from this one on archive closed workflows.
+const FIRST_OF_ARCHIVE: u64 = 4_000_000;
 
 pub async fn of_seed(seed: u64) {
+    if seed >= FIRST_OF_ARCHIVE {
+        return match seed % 10 {
+            0 => archive::restored().await,
+            1 => archive::pruned().await,
+            2..=4 => archive::interrupted_uploads().await,
+            5..=8 => archive::under_faults(&[1, 4]).await,
+            _ => archive::under_faults(&[4, 25]).await,
+        };
+    }
     if seed >= FIRST_OF_CONCURRENCY {
         return match seed % 10 {
             0 => concurrency::restored().await,

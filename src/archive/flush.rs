@@ -1,0 +1,106 @@
+//! Ops for all data shards: whether a namespace archives, and that its waiting runs are due.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use everstep_base::boxed;
+use everstep_cluster::{Committed, Consistency, RouteError, Target};
+use everstep_reads::requests::CountWaiting;
+use statemachine::archive::{op, settings, to_op, Backlog, Cursor, Flush, FlushArchiveResponse};
+use statemachine::op::{answer, Op, SweepAnswer};
+use statemachine::state::Namespace;
+use statemachine::Reject;
+use tokio::time::{sleep, Instant};
+
+use crate::{Archive, ArchiveError, CALL_TIMEOUT, STEP_TIME};
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Returns the answer of a committed op on an archive. One that has no pages is done.
+pub(crate) fn page_of(committed: Committed) -> Result<SweepAnswer, Reject> {
+    match committed.answer.kind {
+        Some(answer::Kind::Reject(reject)) => Err(reject.into()),
+        Some(answer::Kind::Sweep(page)) => Ok(page),
+        _ => Ok(SweepAnswer::default()),
+    }
+}
+
+impl Archive {
+    /// Tells all data shards whether the namespace archives, without waiting for its sweep to do that.
+    #[boxed]
+    pub async fn configure_shards(&self, namespace: &Namespace, deadline: Instant) -> Result<(), ArchiveError> {
+        match settings::for_shards(namespace) {
+            Some(op) => self.on_all_shards(&op, deadline).await.map(drop),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the latest time at which a shard has applied the op.
+    async fn on_all_shards(&self, op: &Op, deadline: Instant) -> Result<i64, ArchiveError> {
+        let (mut done, mut time) = (BTreeSet::new(), 0);
+        while let Some(shard) = self.router.directory.data_shards().into_iter().find(|shard| !done.contains(shard)) {
+            match self.router.propose(Target::Shard(shard), op, deadline).await {
+                Err(RouteError::Split) if Instant::now() < deadline => sleep(CHECK_INTERVAL).await,
+                committed => {
+                    let committed = committed?;
+                    time = time.max(committed.time);
+                    page_of(committed)?;
+                    done.insert(shard);
+                }
+            }
+        }
+        Ok(time)
+    }
+
+    pub(crate) async fn backlog(&self, namespace: &Namespace, closed_until: i64) -> Result<Backlog, ArchiveError> {
+        let count = CountWaiting { namespace_id: namespace.id.clone(), closed_until };
+        Ok(self.router.search(count, Consistency::Linearizable, Instant::now() + CALL_TIMEOUT).await?)
+    }
+
+    /// Has the runs archived that had closed before the first request, and waits a while for that.
+    #[boxed]
+    pub async fn flush(
+        &self,
+        namespace: &Namespace,
+        cursor: Option<Cursor>,
+    ) -> Result<FlushArchiveResponse, ArchiveError> {
+        let (backlog, cursor) = self.await_uploads(namespace, cursor).await?;
+        Ok(FlushArchiveResponse { backlog: Some(backlog), cursor: (backlog.runs > 0).then_some(cursor) })
+    }
+
+    /// Returns the runs that had closed by the cursor's time and still wait, and the cursor.
+    async fn await_uploads(
+        &self,
+        namespace: &Namespace,
+        cursor: Option<Cursor>,
+    ) -> Result<(Backlog, Cursor), ArchiveError> {
+        self.check_storage(namespace).await?;
+        let (flush, end) = (to_op(&namespace.id, op::Kind::Flush(Flush {})), Instant::now() + STEP_TIME);
+        let flushed_at = self.on_all_shards(&flush, Instant::now() + CALL_TIMEOUT).await?;
+        let closed_until = cursor.map_or(flushed_at, |cursor| cursor.closed_until);
+        loop {
+            let backlog = self.backlog(namespace, closed_until).await?;
+            if backlog.runs == 0 || Instant::now() >= end {
+                return Ok((backlog, Cursor { closed_until, ..Cursor::default() }));
+            }
+            sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Returns the cursor of a walk that must meet every closed run. A new one begins once no run waits.
+    pub(crate) async fn after_uploads(
+        &self,
+        namespace: &Namespace,
+        cursor: Option<Cursor>,
+    ) -> Result<Cursor, ArchiveError> {
+        if let Some(cursor) = cursor {
+            return Ok(cursor);
+        }
+        match self.await_uploads(namespace, None).await? {
+            (Backlog { runs: 0, .. }, cursor) => Ok(cursor),
+            (Backlog { runs, .. }, _) => {
+                Err(ArchiveError::Storage(format!("{runs} closed runs are not uploaded yet; try again")))
+            }
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! Visits all files of an archive, from the newest day to the oldest: those that the shards know, and those in the storage.
+//! The storage also has the files of interrupted uploads, and of the time that a restore has undone.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use statemachine::archive::{Cursor, File, FileId};
+use tokio::time::Instant;
+
+use crate::folders::{day_folder, parse_day, parse_number, Folders, ERASED, INDEX, RUNS};
+use crate::{Archive, ArchiveError, STEP_TIME};
+
+/// What is known of a file before it is read.
+#[derive(Default)]
+pub(crate) struct Found {
+    pub(crate) id: FileId,
+    /// `None` if no shard knows the file.
+    pub(crate) row: Option<File>,
+    /// The size in the storage's listing.
+    pub(crate) bytes: Option<u64>,
+}
+
+pub(crate) struct Walk<'a> {
+    archive: &'a Archive,
+    folders: &'a Folders<'a>,
+    cursor: Cursor,
+    first_day: u32,
+    end: Instant,
+    stored_days: BTreeSet<u32>,
+    /// The newest day that may come after the current one.
+    next_day: Option<u32>,
+    /// The files of the current day that are still to come.
+    files: BTreeMap<u64, Found>,
+    is_cut: bool,
+    has_begun: bool,
+    /// The ids of the current day's erased runs.
+    pub(crate) erased: BTreeSet<String>,
+    /// Parquet files that are no indexes, but that a query over the archive would read.
+    pub(crate) strays: Vec<String>,
+}
+
+impl<'a> Walk<'a> {
+    pub(crate) async fn new(
+        archive: &'a Archive,
+        folders: &'a Folders<'a>,
+        cursor: Cursor,
+        first_day: u32,
+    ) -> Result<Self, ArchiveError> {
+        folders.check_marker().await?;
+        let (stored_days, next_day) =
+            (stored_days(folders).await?, Some(cursor.last.map_or(u32::MAX, |last| last.day)));
+        let (end, (files, is_cut, has_begun, erased, strays)) = (Instant::now() + STEP_TIME, Default::default());
+        Ok(Self {
+            archive,
+            folders,
+            cursor,
+            first_day,
+            end,
+            stored_days,
+            next_day,
+            files,
+            is_cut,
+            has_begun,
+            erased,
+            strays,
+        })
+    }
+
+    /// Returns `None` after the last file, or when this request has worked long enough.
+    pub(crate) async fn next(&mut self) -> Result<Option<Found>, ArchiveError> {
+        self.is_cut = std::mem::replace(&mut self.has_begun, true) && Instant::now() >= self.end;
+        while !self.is_cut {
+            if let Some((_, found)) = self.files.pop_first() {
+                self.cursor.last = Some(found.id);
+                return Ok(Some(found));
+            }
+            if !self.open_day().await? {
+                break;
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns where the next request goes on, unless the walk is complete.
+    pub(crate) fn into_cursor(self) -> Option<Cursor> {
+        self.is_cut.then_some(self.cursor)
+    }
+
+    async fn open_day(&mut self) -> Result<bool, ArchiveError> {
+        let Some(last_day) = self.next_day else { return Ok(false) };
+        // The rows are read first, because a file is in the storage before a shard knows it.
+        let rows = self.archive.files(self.folders.namespace, last_day).await?;
+        let known = rows.first().and_then(|row| row.id).map(|id| id.day);
+        let day = known.max(self.stored_days.range(..=last_day).last().copied());
+        let Some(day) = day.filter(|day| *day >= self.first_day) else { return Ok(false) };
+        self.next_day = day.checked_sub(1);
+        for row in rows.into_iter().filter(|_| known == Some(day)) {
+            let number = row.id.unwrap_or_default().number;
+            self.file(day, number).row = Some(row);
+        }
+        self.erased.clear();
+        let resumed = self.cursor.last.filter(|last| last.day == day);
+        for folder in self.folders.of_day(day) {
+            for object in self.folders.storage.list(&folder).await? {
+                if let Some(number) = parse_number(&object.name, RUNS) {
+                    self.file(day, number).bytes = Some(object.bytes);
+                } else if let Some(number) = parse_number(&object.name, INDEX) {
+                    self.file(day, number);
+                } else if let Some((ERASED, run_id)) = object.name.split_once('/') {
+                    self.erased.insert(run_id.into());
+                } else if object.name.ends_with(INDEX) && resumed.is_none() {
+                    self.strays.push(self.folders.path(&format!("{folder}/{}", object.name)));
+                }
+            }
+        }
+        self.files.retain(|number, _| resumed.is_none_or(|last| *number > last.number));
+        Ok(true)
+    }
+
+    fn file(&mut self, day: u32, number: u64) -> &mut Found {
+        self.files.entry(number).or_insert_with(|| Found { id: FileId { day, number }, ..Found::default() })
+    }
+}
+
+impl Folders<'_> {
+    /// Returns a day's folder, or its two folders.
+    pub(crate) fn of_day(&self, day: u32) -> BTreeSet<String> {
+        [&self.of_runs, &self.of_indexes].map(|folder| day_folder(folder, day)).into()
+    }
+}
+
+/// Returns the days for which the storage has a folder.
+pub(crate) async fn stored_days(folders: &Folders<'_>) -> Result<BTreeSet<u32>, ArchiveError> {
+    let mut days = BTreeSet::new();
+    for folder in BTreeSet::from([&folders.of_runs, &folders.of_indexes]) {
+        days.extend(folders.storage.folders_in(folder).await?.iter().filter_map(|name| parse_day(name)));
+    }
+    Ok(days)
+}

@@ -1,0 +1,298 @@
+//! `everstep archive`: the upkeep of a namespace's archive, through the API of any node.
+
+use std::collections::BTreeMap;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use anyhow::{bail, ensure, Context};
+use chrono::{DateTime, NaiveDate};
+use clap::builder::NonEmptyStringValueParser;
+use clap::Subcommand;
+use everstep_backup::format_time;
+use everstep_base::client::ApiChannel;
+use everstep_base::output::Output;
+use serde_json::json;
+use statemachine::archive::archive_service_client::ArchiveServiceClient;
+use statemachine::archive::{
+    day_of, start_of, Backlog, EraseFromArchiveRequest, FlushArchiveRequest, PruneArchiveRequest, VerifyArchiveRequest,
+};
+
+use super::cluster::refusal;
+use super::confirm::Confirm;
+use super::connection::Connection;
+
+/// A call may read and write a whole file, and the storage gets five minutes for each request.
+const CALL_TIMEOUT: Duration = Duration::from_secs(20 * 60);
+/// A flush gives up if no run is archived for this long.
+const FLUSH_PATIENCE: Duration = Duration::from_secs(60);
+/// A command ends early after this many problems.
+const PROBLEMS_MAX: usize = 10_000;
+
+#[derive(clap::Args)]
+pub(super) struct Args {
+    #[command(subcommand)]
+    command: Command,
+    #[command(flatten)]
+    output: Output,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    /// Archive the closed workflows that still wait, and return once they are in the storage.
+    Flush {
+        #[command(flatten)]
+        connection: Connection,
+    },
+    /// Read the whole archive, and name each object that is missing, changed, cut short or misplaced. Exit code 1: there is one.
+    Verify {
+        #[command(flatten)]
+        since: Since,
+        /// Write missing or changed Parquet files again, and complete interrupted erasures.
+        #[arg(long)]
+        repair: bool,
+        #[command(flatten)]
+        connection: Connection,
+    },
+    /// Erase workflows from the archive's histories and index, for good. Reads the table of contents of every file.
+    Erase {
+        /// Id of a workflow to erase. Can be repeated.
+        #[arg(long, short, value_name = "ID", required = true, value_parser = NonEmptyStringValueParser::new())]
+        workflow_id: Vec<String>,
+        /// Erase only this run. Default: all runs of the workflow that have closed.
+        #[arg(long, short, value_name = "ID", value_parser = NonEmptyStringValueParser::new())]
+        run_id: Option<String>,
+        #[command(flatten)]
+        since: Since,
+        #[command(flatten)]
+        confirm: Confirm,
+        #[command(flatten)]
+        connection: Connection,
+    },
+    /// Delete the archived workflows that closed before a day, for good.
+    Prune {
+        /// The first day to keep, in UTC, such as 2026-03-01.
+        #[arg(long, value_name = "DAY", value_parser = day)]
+        before: u32,
+        #[command(flatten)]
+        confirm: Confirm,
+        #[command(flatten)]
+        connection: Connection,
+    },
+}
+
+#[derive(clap::Args)]
+struct Since {
+    /// Look only at the runs that closed on this day or later, in UTC, such as 2026-03-01.
+    #[arg(long, value_name = "DAY", value_parser = day)]
+    since: Option<u32>,
+}
+
+fn day(text: &str) -> Result<u32, &'static str> {
+    let date =
+        text.parse::<NaiveDate>().ok().and_then(|date| date.and_hms_opt(0, 0, 0)?.and_utc().timestamp_nanos_opt());
+    date.filter(|time| *time >= 0).map(day_of).ok_or("write a day as 2026-03-01")
+}
+
+fn day_text(day: u32) -> String {
+    DateTime::from_timestamp_nanos(start_of(day)).date_naive().to_string()
+}
+
+impl Since {
+    fn text(&self) -> String {
+        self.since.map(|day| format!(" since {}", day_text(day))).unwrap_or_default()
+    }
+}
+
+struct Client {
+    service: ArchiveServiceClient<ApiChannel>,
+    namespace: String,
+    output: Output,
+}
+
+pub(super) async fn run(Args { command, output }: Args) -> anyhow::Result<ExitCode> {
+    let (Command::Flush { connection }
+    | Command::Verify { connection, .. }
+    | Command::Erase { connection, .. }
+    | Command::Prune { connection, .. }) = &command;
+    let service = ArchiveServiceClient::new(connection.open(CALL_TIMEOUT).await?).max_decoding_message_size(usize::MAX);
+    let mut client = Client { service, namespace: connection.namespace.clone(), output };
+    let is_sound = match command {
+        Command::Flush { .. } => client
+            .flush()
+            .await
+            .and_then(|()| output.result("No closed workflow waits for the archive."))
+            .map(|()| true),
+        Command::Verify { since, repair, .. } => client.verify(&since, repair).await,
+        Command::Erase { workflow_id, run_id, since, confirm, .. } => {
+            client.erase(workflow_id, run_id.unwrap_or_default(), &since, &confirm).await
+        }
+        Command::Prune { before, confirm, .. } => client.prune(before, &confirm).await.map(|()| true),
+    };
+    Ok(if is_sound? { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+fn problem_list(problems: &[String]) -> String {
+    String::from_iter(problems.iter().map(|problem| format!("  {problem}\n")))
+}
+
+fn backlog_text(backlog: &Backlog) -> String {
+    match backlog.runs {
+        0 => String::new(),
+        runs => format!(
+            "Not archived yet: {}{}, since {}.\n",
+            if backlog.is_partial { "at least " } else { "" },
+            counted(runs, "closed run"),
+            format_time(backlog.oldest)
+        ),
+    }
+}
+
+impl Client {
+    async fn flush(&mut self) -> anyhow::Result<()> {
+        let mut request = FlushArchiveRequest { namespace: self.namespace.clone(), cursor: None };
+        let (mut before, mut progress) = ((u64::MAX, 0), Instant::now());
+        loop {
+            let response = self.service.flush_archive(request.clone()).await.map_err(refusal)?.into_inner();
+            let Backlog { runs, oldest, .. } = response.backlog.unwrap_or_default();
+            if response.cursor.is_none() {
+                return Ok(());
+            } else if (runs, oldest) != before {
+                (before, progress) = ((runs, oldest), Instant::now());
+            }
+            let waiting = counted(runs, "closed run");
+            ensure!(
+                progress.elapsed() < FLUSH_PATIENCE,
+                "{waiting} cannot be archived; `everstep cluster status` says why"
+            );
+            eprintln!("Waiting for {waiting}.");
+            request.cursor = response.cursor;
+        }
+    }
+
+    /// Returns whether the archive is sound.
+    async fn verify(&mut self, since: &Since, repair: bool) -> anyhow::Result<bool> {
+        let (namespace, first_day) = (self.namespace.clone(), since.since.unwrap_or_default());
+        let mut request = VerifyArchiveRequest { namespace, first_day, repair, cursor: None };
+        let (mut files, mut runs, mut repaired, mut problems) = (0, 0, 0, Vec::new());
+        let backlog = loop {
+            let response = self.service.verify_archive(request.clone()).await.map_err(refusal)?.into_inner();
+            (files, runs, repaired) = (files + response.files, runs + response.runs, repaired + response.repaired);
+            problems.extend(response.problems);
+            request.cursor = response.cursor.filter(|_| problems.len() < PROBLEMS_MAX);
+            if request.cursor.is_none() {
+                break response.backlog.unwrap_or_default();
+            }
+            eprintln!("Checked {}.", counted(files, "file"));
+        };
+        let mut text = match problems.len() as u64 {
+            0 => format!(
+                "The archive{} is intact: {} in {}.\n",
+                since.text(),
+                counted(runs, "run"),
+                counted(files, "file")
+            ),
+            count => format!(
+                "The archive has {} in {}:\n{}",
+                counted(count, "problem"),
+                counted(files, "file"),
+                problem_list(&problems)
+            ),
+        };
+        text += &if repaired > 0 { format!("Repaired {}.\n", counted(repaired, "file")) } else { String::new() };
+        let json = json!({ "files": files, "runs": runs, "repaired": repaired, "problems": problems, "waiting": backlog.runs });
+        self.output.print(&(text + &backlog_text(&backlog)), &json)?;
+        Ok(problems.is_empty())
+    }
+
+    /// Returns whether every file could be searched.
+    async fn erase(
+        &mut self,
+        workflow_ids: Vec<String>,
+        run_id: String,
+        since: &Since,
+        confirm: &Confirm,
+    ) -> anyhow::Result<bool> {
+        let (namespace, first_day) = (self.namespace.clone(), since.since.unwrap_or_default());
+        let mut request =
+            EraseFromArchiveRequest { namespace, workflow_ids, run_id, first_day, dry_run: true, cursor: None };
+        self.service.erase_from_archive(request.clone()).await.map_err(refusal)?;
+        self.flush().await?;
+        let planned = self.service.erase_from_archive(request.clone()).await.map_err(refusal)?.into_inner();
+        let listed = String::from_iter(
+            planned.archived.iter().map(|(id, runs)| format!("  {id:?}: {}\n", counted(*runs, "run"))),
+        );
+        confirm.ask(&format!(
+            "This erases from the archive of {:?}{}, for good:\n{listed}",
+            self.namespace,
+            since.text()
+        ))?;
+        request.dry_run = false;
+        let (mut files, mut erased, mut problems) = (0, BTreeMap::new(), Vec::new());
+        loop {
+            let response = self.service.erase_from_archive(request.clone()).await.map_err(refusal);
+            let response = response.context("the erasure is not complete; run the command again")?.into_inner();
+            files += response.files;
+            erased.extend(response.erased);
+            problems.extend(response.problems);
+            request.cursor = response.cursor.filter(|_| problems.len() < PROBLEMS_MAX);
+            if request.cursor.is_none() {
+                break;
+            }
+            eprintln!("Searched {}.", counted(files, "file"));
+        }
+        let mut text = format!(
+            "Erased {}; searched {}{}.\n",
+            counted(erased.len() as u64, "run"),
+            counted(files, "file"),
+            since.text()
+        );
+        let not_found =
+            Vec::from_iter(request.workflow_ids.iter().filter(|id| !erased.values().any(|found| found == *id)));
+        text.extend(not_found.iter().map(|id| format!("Found no archived run of {id:?}.\n")));
+        text.extend(planned.in_cluster.iter().map(|id| {
+            format!("The cluster still has {id:?}: `temporal workflow delete` removes it there, and ends it if it is running.\n")
+        }));
+        if !problems.is_empty() {
+            text += &format!(
+                "These files could not be searched or changed, and may still have such runs:\n{}",
+                problem_list(&problems)
+            );
+        }
+        let runs = Vec::from_iter(erased.iter().map(|(run_id, id)| json!({ "workflow_id": id, "run_id": run_id })));
+        let json = json!({ "erased": runs, "not_found": not_found, "in_cluster": planned.in_cluster, "files": files, "problems": problems });
+        self.output.print(&text, &json)?;
+        if erased.is_empty() && problems.is_empty() {
+            bail!("nothing was erased");
+        }
+        Ok(problems.is_empty())
+    }
+
+    async fn prune(&mut self, before_day: u32, confirm: &Confirm) -> anyhow::Result<()> {
+        self.prune_pages(before_day, true).await?;
+        self.flush().await?;
+        let (runs, _) = self.prune_pages(before_day, true).await?;
+        let (what, before) = (counted(runs, "archived run"), day_text(before_day));
+        confirm
+            .ask(&format!("This deletes {what} of {:?} that closed before {before}, for good.\n", self.namespace))?;
+        let (_, objects) = self.prune_pages(before_day, false).await.context("some are left; run the command again")?;
+        let text = format!("The archive has nothing from before {before}: deleted {}.\n", counted(objects, "object"));
+        self.output.print(&text, &json!({ "runs": runs, "objects": objects }))
+    }
+
+    /// Returns the numbers of runs and objects.
+    async fn prune_pages(&mut self, before_day: u32, dry_run: bool) -> anyhow::Result<(u64, u64)> {
+        let mut request = PruneArchiveRequest { namespace: self.namespace.clone(), before_day, dry_run, cursor: None };
+        let mut total = (0, 0);
+        loop {
+            let response = self.service.prune_archive(request.clone()).await.map_err(refusal)?.into_inner();
+            (total, request.cursor) = ((total.0 + response.runs, total.1 + response.objects), response.cursor);
+            if request.cursor.is_none() {
+                return Ok(total);
+            }
+        }
+    }
+}

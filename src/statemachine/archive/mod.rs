@@ -1,0 +1,82 @@
+//! What the shards know of a namespace's archive (docs/internals/adr/0020-archive.md).
+//!
+//! ```text
+//!   a run closes ─► waiting row ─► the leader uploads a file (`src/archive`) ─► Settle: a stub replaces the waiting row
+//! ```
+//!
+//! Retention deletes no run that has a waiting row.
+
+pub mod remove;
+pub mod settings;
+pub mod waiting;
+
+pub use proto::everstep::archive::v1::*;
+
+use crate::op::{answer, Done};
+use crate::reject::Decided;
+use crate::state::NamespaceHere;
+use crate::tables::{self, StubKey};
+use crate::time::DAY;
+use crate::workflow::Run;
+use crate::{Context, Effect, Reject};
+
+pub fn to_op(namespace_id: &str, kind: op::Kind) -> crate::op::Op {
+    crate::op::Op {
+        kind: Some(crate::op::op::Kind::Archive(Op { namespace_id: namespace_id.into(), kind: Some(kind) })),
+    }
+}
+
+/// Returns the day of a time.
+pub fn day_of(time: i64) -> u32 {
+    u32::try_from(time / DAY).unwrap_or_default()
+}
+
+pub fn start_of(day: u32) -> i64 {
+    i64::from(day).saturating_mul(DAY)
+}
+
+/// Returns the file that has an archived run.
+pub fn file_of(stub: &Stub) -> FileId {
+    FileId { day: day_of(stub.close_time), number: stub.file }
+}
+
+pub(crate) fn decide(ctx: &mut Context<'_, '_>, op: &Op) -> Decided<answer::Kind> {
+    match op.kind.as_ref().ok_or_else(|| Reject::invalid_argument("unknown operation on an archive"))? {
+        op::Kind::Settle(settle) => return waiting::settle(ctx, &op.namespace_id, settle),
+        op::Kind::Remove(remove) => return remove::page(ctx, &op.namespace_id, remove),
+        op::Kind::Configure(wanted) => configure(ctx, &op.namespace_id, wanted)?,
+        op::Kind::Flush(_) => ctx.txn.effect(Effect::ArchiveFlushed),
+    }
+    Ok(answer::Kind::Done(Done {}))
+}
+
+fn configure(ctx: &mut Context<'_, '_>, namespace_id: &str, op: &Configure) -> Decided<()> {
+    let here = tables::namespace_here(ctx.txn, namespace_id)?;
+    if op.version <= here.archival_version || here.dropped {
+        return Ok(());
+    }
+    if here.archives && !op.is_enabled {
+        ctx.txn.effect(Effect::ArchiveFlushed);
+    }
+    let here = NamespaceHere { archival_version: op.version, archives: op.is_enabled, ..here };
+    tables::put_namespace_here(ctx.txn, namespace_id, &here);
+    Ok(())
+}
+
+/// Records that a client deletes a run. If it waits, it is not archived. If it is archived, it stays so.
+pub(crate) fn note_deletion(ctx: &mut Context<'_, '_>, run: &Run) -> Decided<()> {
+    if !run.row.is_for_archive {
+        return Ok(());
+    }
+    let workflow = tables::workflow_hash(&run.row.workflow_id);
+    let (waits, archived) =
+        (waiting::key(run), StubKey { namespace_id: &run.row.namespace_id, workflow, run: run.key });
+    if let Some(row) = waits.get(ctx.txn)? {
+        // The row stays, because the leader may be uploading the run: an erasure waits until no row is left.
+        waits.put(ctx.txn, &Waiting { is_deleted: true, retention_deadline: 0 });
+        waiting::restore_deadline(ctx, waits, &row);
+    } else if let Some(stub) = archived.get(ctx.txn)? {
+        archived.put(ctx.txn, &Stub { is_deleted: true, ..stub });
+    }
+    Ok(())
+}
