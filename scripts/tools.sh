@@ -2,6 +2,7 @@
 
 # Packages from conda-forge, by step. They go into $EVERSTEP_CACHE/tools/STEP.
 declare -A CONDA_PACKAGES=(
+  [archive]="seaweedfs=4.18 temporalio-cli=1.7.0 duckdb-cli=1.5.1 duckdb-extension-httpfs=1.5.1"
   [book]="mdbook=0.5.2 lychee=0.23.0"
   [deny]="cargo-deny=0.19.0"
   [deploy]="kubernetes-server=1.34.3 kubernetes-client=1.34.3 kubernetes-helm=4.2.0 etcd=3.4.16"
@@ -24,6 +25,7 @@ command -v google-chrome >/dev/null || DEBIAN_PACKAGES[pages]+=" chromium:chromi
 
 # Python's packages, by step. mypy needs Playwright, because scripts/web_latency.py imports it.
 declare -A PYTHON_REQUIREMENTS=(
+  [archive]="tests/requirements.txt"
   [deploy]="tests/requirements.txt"
   [harnesses]="tests/requirements.txt"
   [migration]="tests/requirements.txt"

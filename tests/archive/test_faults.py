@@ -1,0 +1,118 @@
+"""An encrypted archive through an outage, kills at each step of an upload, a split and a restore."""
+
+import asyncio
+import contextlib
+import threading
+import time
+from datetime import datetime, timezone
+
+from shop import CARD, ORDERS, Shop, eventually, history, run, serving
+
+ROOT = "s3://company-archive"
+
+
+@contextlib.contextmanager
+def uploads_held(bucket):
+    """Holds back files of histories, so that their runs can be read before the retention of one second takes them."""
+    is_over = threading.Event()
+    bucket.before = lambda request: request.method == "PUT" and request.path.endswith(".runs") and not is_over.wait()
+    try:
+        yield
+    finally:
+        is_over.set()
+
+
+async def check(shop, bucket, histories):
+    await shop.await_retention()
+    client = await shop.client()
+    for ids, before in histories.items():
+        asked = len(bucket.requests)
+        assert await history(client, ids, archived=True) == before
+        assert len([it for it in bucket.requests[asked:] if it.path.endswith(".runs")]) <= 2
+    rows = bucket.query(f"SELECT workflow_id, run_id FROM '{ROOT}/everstep/**/*.parquet'")
+    assert {(row["workflow_id"], row["run_id"]) for row in rows} == set(histories)
+    assert "is intact" in shop.run("everstep archive verify --namespace orders")
+    return len(rows)
+
+
+async def survive_an_outage(shop, bucket):
+    bucket.before = lambda request: request.path.startswith("/company-archive/everstep")
+    histories = await shop.place(range(10))
+
+    async def status_names_the_failure():
+        return "Archiving FAILS" in run(f"everstep cluster status --address {shop.peer}", code=None)
+
+    await eventually(status_names_the_failure)
+    assert await shop.count() == 10
+    bucket.before = lambda _: False
+    await shop.await_retention()
+    return histories
+
+
+async def survive_a_kill(shop, bucket, numbers, when, extension):
+    killed, once = [], threading.Lock()
+
+    def kill(request):
+        if request.method == "PUT" and request.path.endswith(extension) and once.acquire(blocking=False):
+            killed.append(shop.kill_owner_of(request.client_port))
+            return True
+        return False
+
+    with uploads_held(bucket):
+        histories = await shop.place(numbers)
+        setattr(bucket, when, kill)
+    await shop.await_retention()
+    assert killed and killed[0]
+
+    async def is_healthy():
+        return '"problems": []' in run(f"everstep cluster status --json --address {shop.peer}", code=None)
+
+    await eventually(is_healthy)
+    return histories
+
+
+async def survive_a_split_on_a_slow_bucket(shop, bucket):
+    with uploads_held(bucket):
+        histories = await shop.place(range(40, 60))
+        bucket.after = lambda request: time.sleep(1.5 if "/everstep/" in request.path else 0)
+        run(f"everstep cluster shards 4 --address {shop.peer}")
+    await shop.await_retention()
+    bucket.after = lambda _: False
+    return histories
+
+
+async def until_the_disaster(shop, bucket, key):
+    shop.update("--history-archival-state enabled --retention 1s")
+    histories = await survive_an_outage(shop, bucket)
+    histories |= await survive_a_kill(shop, bucket, range(10, 20), "after", ".runs")
+    histories |= await survive_a_kill(shop, bucket, range(20, 30), "before", ".parquet")
+    histories |= await survive_a_kill(shop, bucket, range(30, 40), "after", ".parquet")
+    histories |= await survive_a_split_on_a_slow_bucket(shop, bucket)
+    with uploads_held(bucket):
+        histories |= await shop.place(range(60, 70))
+        moment = datetime.now(timezone.utc).isoformat()
+    rows = await check(shop, bucket, histories)
+    assert rows > len(histories), "the last kill has repeated an upload"
+    run(f"everstep backup create --storage {ROOT}/backup --key-file {key} --address {shop.peer}", bucket)
+    return histories, moment, rows
+
+
+def test_every_closed_run_is_archived_whole_and_encrypted(tmp_path, bucket):
+    key, config, restored = tmp_path / "key", tmp_path / "node.toml", Shop(tmp_path / "restored")
+    run(f"everstep encryption new-key {key}")
+    flags = f"{ORDERS} --nodes 3 --shards 2 --archive {ROOT}/everstep --backup {ROOT}/backup --key-file {key}"
+    with Shop(tmp_path / "first").dev(bucket, flags) as shop:
+        histories, moment, rows = asyncio.run(until_the_disaster(shop, bucket, key))
+
+    config.write_text(
+        f'data_dir = "{tmp_path}/data"\nlisten = {{ api = "{restored.address}", peer = "{restored.peer}" }}\n'
+        f'archive = {{ storage = "{ROOT}/everstep", key_files = ["{key}"], delay = "1s" }}\n'
+    )
+    run(f"everstep backup restore --storage {ROOT}/backup --key-file {key} --config {config} --to {moment}", bucket)
+    with serving(["server", "--config", config], restored.folder, bucket, "serving"):
+        assert asyncio.run(check(restored, bucket, histories)) == rows + 10
+
+    objects = {name: bucket.call("GET", f"/{name}") for name in bucket.sizes("")}
+    assert sum(name.endswith(".runs") for name in objects) > 5 and any(name.startswith("backup/") for name in objects)
+    secrets = [CARD[:9].encode(), CARD[:9].upper().encode(), b"json/plain", key.read_bytes().split()[-1]]
+    assert [name for name, data in objects.items() if any(secret in data for secret in secrets)] == []

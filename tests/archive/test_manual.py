@@ -1,0 +1,71 @@
+"""The commands and queries of docs/archive.md, and a move between two clusters that archive."""
+
+import asyncio
+import pathlib
+import re
+
+from shop import CARD, ORDERS, Shop, history
+
+PAGE = (pathlib.Path(__file__).parents[2] / "docs/archive.md").read_text()
+COMMANDS = re.findall(r"^ *((?:temporal|everstep) .*)", PAGE, re.MULTILINE)
+VIEW, *QUERIES = re.findall(r"```sql\n(.*?)```", PAGE, re.DOTALL)
+
+
+def check_queries(bucket, histories):
+    failures, durations, of_acme, largest, volume = (bucket.query(VIEW + query) for query in QUERIES)
+    assert {row["workflow_type"] for row in failures} == {"Order"} and sum(row["failures"] for row in failures) == 7
+    assert 0 < durations[0]["median"] <= durations[0]["p99"] < 120
+    assert {(row["workflow_id"], row["run_id"]) for row in of_acme} == set(list(histories)[::2])
+    lengths = [len(histories[row["workflow_id"], row["run_id"]].events) for row in largest]
+    assert len(largest) == 10 and [row["history_length"] for row in largest] == lengths
+    assert {row["namespace"] for row in volume} == {"orders"} and sum(row["runs"] for row in volume) == 20
+
+
+def test_the_manual_works_as_written(tmp_path, bucket):
+    enable, listing, describe, show, flush, verify, erase, prune = COMMANDS
+    with Shop(tmp_path / "shop").dev(bucket, f"{ORDERS} --archive s3://company-archive/everstep") as shop:
+        histories = asyncio.run(shop.place(range(20)))
+        shown = shop.run(show)
+        assert "must be s3://company-archive/everstep" in shop.run(f"{enable} --history-uri s3://other", code=1)
+        shop.run(enable)
+        shop.update("--retention 1s")
+        asyncio.run(shop.await_retention())
+
+        assert set(re.findall(r"order-(\d+)", shop.run(listing))) == set(map(str, range(0, 20, 3)))
+        assert "COMPLETED" in shop.run(describe) and shop.run(show) == shown
+        check_queries(bucket, histories)
+        shop.run(flush)
+        assert "is intact: 20 runs" in shop.run(verify)
+
+        shop.run(erase, code=1)
+        assert "Erased 1 run" in shop.run(f"{erase} --yes")
+        assert "not found" in shop.run(show, code=1)
+        assert bucket.query(f"{VIEW} SELECT count(*) AS n FROM runs WHERE workflow_id = 'order-17'") == [{"n": 0}]
+        assert "deleted 0 objects" in shop.run(f"{prune} --yes")
+        assert "is intact: 19 runs" in shop.run(verify)
+
+        name = next(name for name in bucket.sizes("everstep") if name.endswith(".runs"))
+        stored = bucket.call("GET", f"/{name}")
+        assert CARD[:9].encode() in stored, "the search of test_faults.py finds a payload that is not encrypted"
+        bucket.call("PUT", f"/{name}", stored[:-1])
+        assert name in shop.run(verify, code=1)
+
+
+def test_an_import_keeps_the_archival(tmp_path, bucket):
+    source, target = Shop(tmp_path / "source"), Shop(tmp_path / "target")
+    with source.dev(bucket, f"{ORDERS} --archive {tmp_path}/old"), target.dev(bucket, f"--archive {tmp_path}/new"):
+        source.update("--history-archival-state enabled")
+        histories = asyncio.run(source.place(range(3)))
+        moved = f"--from {source.address} --namespace orders"
+        assert f'archival goes on in "file://{tmp_path}/new"' in target.run(f"everstep import copy {moved}")
+        assert not list((tmp_path / "new").rglob("*.runs")), "copies are not archived"
+        target.run(f"everstep import finish {moved}")
+        histories |= asyncio.run(target.place(range(3, 6)))
+        target.update("--retention 1s")
+
+        async def check():
+            await target.await_retention()
+            for ids, before in histories.items():
+                assert await history(await target.client(), ids, archived=True) == before
+
+        asyncio.run(check())
