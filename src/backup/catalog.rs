@@ -213,17 +213,28 @@ async fn uuids(storage: &Storage) -> anyhow::Result<Vec<String>> {
     Ok(folders)
 }
 
+/// Reads backups. A namespace's archive has a folder that is named by a UUID too, and must not pass for a damaged backup.
+async fn read_backups(storage: &Storage, uuids: &[String]) -> anyhow::Result<Vec<StoredCluster>> {
+    let mut clusters = Vec::new();
+    for uuid in uuids {
+        let cluster = StoredCluster::read(storage, uuid).await?;
+        if !cluster.shards.is_empty() || !storage.folders_in(uuid).await?.iter().any(|name| name.starts_with("day=")) {
+            clusters.push(cluster);
+        }
+    }
+    let has_backup = uuids.is_empty() || !clusters.is_empty();
+    ensure!(has_backup, "{storage} is an archive of closed workflows, not a backup: see `everstep archive --help`");
+    Ok(clusters)
+}
+
 /// Lists the clusters in a storage, or the one with the given UUID or name.
 #[boxed]
 pub async fn stored_clusters(storage: &Storage, wanted: Option<&str>) -> anyhow::Result<Vec<StoredCluster>> {
     let uuids = uuids(storage).await?;
     if let Some(uuid) = wanted.filter(|wanted| uuids.iter().any(|uuid| uuid == wanted)) {
-        return Ok(vec![StoredCluster::read(storage, uuid).await?]);
+        return read_backups(storage, &[uuid.into()]).await;
     }
-    let mut clusters = Vec::new();
-    for uuid in &uuids {
-        clusters.push(StoredCluster::read(storage, uuid).await?);
-    }
+    let mut clusters = read_backups(storage, &uuids).await?;
     let Some(name) = wanted else { return Ok(clusters) };
     let all = names(&clusters);
     // Keep clusters whose `cluster.json` is unreadable: any of them could be the wanted cluster.
