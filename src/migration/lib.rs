@@ -10,6 +10,7 @@
 //! any moment and run again.
 
 mod activities;
+mod archive;
 mod callbacks;
 mod concurrency;
 mod decoded_payloads;
@@ -119,6 +120,7 @@ impl Migration {
     /// Copies the rest, and hands the namespace over to the target.
     #[boxed(?Send)]
     pub async fn finish(self: &Arc<Self>, concessions: Concessions) -> anyhow::Result<Report> {
+        archive::flush_source(self).await?;
         match self.target.is_everstep() {
             true => to_everstep::finish(self, concessions).await,
             false => to_temporal::finish(self, concessions).await,
@@ -128,6 +130,7 @@ impl Migration {
     /// Compares the two sides, run by run.
     #[boxed(?Send)]
     pub async fn verify(self: &Arc<Self>) -> anyhow::Result<Report> {
+        archive::flush_source(self).await?;
         verify::all(self).await
     }
 

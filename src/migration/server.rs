@@ -12,6 +12,7 @@ use everstep_base::client::{ApiChannel, ApiConnector, MIGRATION_CLIENT};
 use everstep_base::rate_limit::Pacer;
 use parking_lot::Mutex;
 use prost::Name;
+use proto::everstep::archive::v1 as archive;
 use proto::everstep::migration::v1::op::Kind;
 use proto::everstep::migration::v1::{CopiedRun, Op};
 use proto::everstep::migration_service::v1 as own;
@@ -125,6 +126,10 @@ rpcs! { own::migration_service_server:
     GetMigrationRequest -> GetMigrationResponse,
     GetStandaloneRequest -> GetStandaloneResponse,
     ImportRequest -> ImportResponse,
+}
+
+rpcs! { archive::archive_service_server:
+    FlushArchiveRequest -> FlushArchiveResponse,
 }
 
 /// A request that has failed for good.
