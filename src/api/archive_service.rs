@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use proto::everstep::archive::v1 as service;
+use statemachine::archive::settings;
 use statemachine::{tables, Reject};
 
 use crate::call::Call;
@@ -36,6 +37,12 @@ async fn flush(
     call: Call<service::FlushArchiveRequest>,
 ) -> Result<service::FlushArchiveResponse, ApiError> {
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
+    if !namespace.config.as_ref().is_some_and(settings::is_enabled) {
+        return Err(Reject::failed_precondition(
+            "the namespace's archival is disabled, so its closed workflows are not archived",
+        )
+        .into());
+    }
     Ok(frontend.archive.flush(&namespace, call.message.cursor).await?)
 }
 
@@ -44,7 +51,7 @@ async fn verify(
     call: Call<service::VerifyArchiveRequest>,
 ) -> Result<service::VerifyArchiveResponse, ApiError> {
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
-    if call.message.repair {
+    if call.message.repair || !call.message.give_up.is_empty() {
         require_writable(frontend)?;
     }
     Ok(frontend.archive.verify(&namespace, call.message).await?)

@@ -1,8 +1,9 @@
 //! Erases workflows from an archive. Every file is searched, because a run may be in one that no stub names.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-use bytes::Bytes;
+use chrono::TimeDelta;
 use everstep_base::{blocking, boxed};
 use everstep_cluster::{Consistency, FetchError, Target};
 use everstep_reads::requests::{CountStubs, GetRun};
@@ -10,12 +11,20 @@ use statemachine::archive::{op, start_of, to_op, EraseFromArchiveRequest, EraseF
 use statemachine::reject::code;
 use statemachine::state::Namespace;
 use statemachine::time::nanos_of_timestamp;
-use tokio::time::Instant;
+use tokio::time::{sleep, Instant};
 
 use crate::folders::Folders;
 use crate::runs_file::{info, rewrite, Head};
 use crate::walk::Walk;
 use crate::{flush, Archive, ArchiveError, CALL_TIMEOUT};
+
+/// Workflow ids by run id.
+pub(crate) type Runs = BTreeMap<String, String>;
+
+/// A temporary file that has not changed for this long has no writer.
+const ABANDONED_AFTER: TimeDelta = TimeDelta::minutes(10);
+/// A temporary file that is being written changes or disappears within this time.
+const WRITE_TIME: Duration = Duration::from_secs(3);
 
 impl Archive {
     /// Erases the runs that had closed when the first request came.
@@ -31,20 +40,25 @@ impl Archive {
         }
         let cursor = self.after_uploads(namespace, request.cursor.clone()).await?;
         let closed_until = cursor.closed_until;
-        for workflow_id in request.workflow_ids.iter().filter(|_| request.cursor.is_none()) {
-            let (workflow_id, run_id, closed_from) =
-                (workflow_id.clone(), request.run_id.clone(), start_of(request.first_day));
-            self.remove_stubs(namespace, Remove { closed_from, closed_until, workflow_id, run_id, from: Bytes::new() })
-                .await?;
-        }
         let _maintaining = self.maintaining.lock().await;
         let mut walk = Walk::new(self, &folders, cursor, request.first_day).await?;
         let mut response = EraseFromArchiveResponse::default();
         if request.cursor.is_none() {
-            delete_unfinished(&folders, request.first_day).await?;
+            response.problems = delete_unfinished(&folders, request.first_day).await?;
         }
         while let Some(found) = walk.next().await? {
-            match erase_in(&folders, found.id, &request, closed_until).await {
+            if found.is_lone_index(&folders).await? {
+                folders.storage.delete(&folders.index(found.id)).await?;
+                continue;
+            }
+            let erased = async {
+                let runs = wanted_in(&folders, found.id, &request, closed_until).await?;
+                if !runs.is_empty() {
+                    self.erase_runs(&folders, found.id, &runs).await?;
+                }
+                Ok::<_, ArchiveError>(runs)
+            };
+            match erased.await {
                 Ok(erased) => response.erased.extend(erased),
                 Err(error) => response.problems.push(error.into_problem()?),
             }
@@ -75,6 +89,21 @@ impl Archive {
         Ok(response)
     }
 
+    /// Erases runs from a file, and writes it again. They are recorded first, so that `verify` names an interrupted erasure.
+    pub(crate) async fn erase_runs(
+        &self,
+        folders: &Folders<'_>,
+        file: FileId,
+        runs: &Runs,
+    ) -> Result<(), ArchiveError> {
+        for (run_id, workflow_id) in runs.clone() {
+            folders.note_erased(file.day, &run_id).await?;
+            let remove = Remove { closed_until: i64::MAX, workflow_id, run_id, ..Default::default() };
+            self.remove_stubs(folders.namespace, remove).await?;
+        }
+        rewrite(folders, file).await
+    }
+
     async fn remove_stubs(&self, namespace: &Namespace, mut page: Remove) -> Result<(), ArchiveError> {
         loop {
             let op = to_op(&namespace.id, op::Kind::Remove(page.clone()));
@@ -87,21 +116,34 @@ impl Archive {
     }
 }
 
-/// In a folder, a node that was killed during a write leaves a part of the file.
-async fn delete_unfinished(folders: &Folders<'_>, first_day: u32) -> Result<(), ArchiveError> {
-    for folder in crate::walk::stored_days(folders).await?.range(first_day..).flat_map(|day| folders.of_day(*day)) {
-        folders.storage.raw().delete_unfinished(&folder, chrono::TimeDelta::zero())?;
+/// In a folder, a node that was killed during a write leaves a part of the file. Returns a problem for each that must stay.
+async fn delete_unfinished(folders: &Folders<'_>, first_day: u32) -> Result<Vec<String>, ArchiveError> {
+    let days = crate::walk::stored_days(folders).await?;
+    let young = || {
+        let of_days = days.range(first_day..).flat_map(|day| folders.of_day(*day));
+        let young = of_days.map(|folder| folders.storage.raw().delete_unfinished(&folder, ABANDONED_AFTER));
+        young.collect::<anyhow::Result<Vec<_>>>().map(|files| files.concat())
+    };
+    let before = young()?;
+    if before.is_empty() {
+        return Ok(Vec::new());
     }
-    Ok(())
+    sleep(WRITE_TIME).await;
+    let left = young()?.into_iter().filter(|file| before.contains(file));
+    Ok(left
+        .map(|(path, _)| {
+            format!("{} is a part of a file whose writer may be gone; try again in ten minutes", path.display())
+        })
+        .collect())
 }
 
-/// Returns the workflow ids of the runs that were erased from the file, by run id.
-async fn erase_in(
+/// Returns the runs of a file that the request names.
+async fn wanted_in(
     folders: &Folders<'_>,
     file: FileId,
     request: &EraseFromArchiveRequest,
     closed_until: i64,
-) -> Result<BTreeMap<String, String>, ArchiveError> {
+) -> Result<Runs, ArchiveError> {
     let (entries, wanted) =
         (Head::read(folders, file).await?.contents.entries, BTreeSet::from_iter(&request.workflow_ids));
     let closed = entries
@@ -112,13 +154,5 @@ async fn erase_in(
         wanted.contains(&run.workflow_id)
             && (request.run_id.is_empty() || run.run_id.eq_ignore_ascii_case(&request.run_id))
     });
-    let erased = blocking::in_place(|| BTreeMap::from_iter(runs.map(|run| (run.run_id, run.workflow_id))));
-    drop(entries);
-    for run_id in erased.keys() {
-        folders.storage.write_plain(&format!("{}/{run_id}", folders.erased_folder(file.day)), Bytes::new()).await?;
-    }
-    if !erased.is_empty() {
-        rewrite(folders, file).await?;
-    }
-    Ok(erased)
+    Ok(blocking::in_place(|| runs.map(|run| (run.run_id, run.workflow_id)).collect()))
 }

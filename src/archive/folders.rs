@@ -4,6 +4,7 @@
 //!   archives/ID                                          the marker by which nodes know the storage
 //!   HISTORY-URI/NAMESPACE-ID/day=2026-03-01/NUMBER.runs  runs that closed on that day
 //!   HISTORY-URI/NAMESPACE-ID/day=2026-03-01/erased/RUN   records that a run of that day is erased
+//!   HISTORY-URI/NAMESPACE-ID/day=2026-03-01/erased/file-NUMBER   records that a lost file was given up
 //!   VISIBILITY-URI/NAMESPACE-ID/day=2026-03-01/NUMBER.parquet
 //! ```
 
@@ -51,6 +52,11 @@ pub(crate) fn parse_number(name: &str, extension: &str) -> Option<u64> {
     (file_name(number, extension) == name).then_some(number)
 }
 
+/// Returns the name, among those of erased runs, that records that a file was given up.
+pub(crate) fn given_up(file: FileId) -> String {
+    format!("file-{:016x}", file.number)
+}
+
 fn file_name(number: u64, extension: &str) -> String {
     format!("{number:016x}.{extension}")
 }
@@ -65,10 +71,6 @@ impl<'a> Folders<'a> {
         };
         let (of_runs, of_indexes) = (below(&config.history_archival_uri)?, below(&config.visibility_archival_uri)?);
         Ok(Self { storage, namespace, root, of_runs, of_indexes })
-    }
-
-    pub(crate) fn namespace_name(&self) -> &str {
-        self.namespace.info.as_ref().map_or("", |info| &info.name)
     }
 
     pub(crate) fn runs(&self, file: FileId) -> String {
@@ -86,6 +88,17 @@ impl<'a> Folders<'a> {
     /// Returns the ids of a day's erased runs.
     pub(crate) async fn erased(&self, day: u32) -> Result<BTreeSet<String>, ArchiveError> {
         Ok(self.storage.list(&self.erased_folder(day)).await?.into_iter().map(|object| object.name).collect())
+    }
+
+    pub(crate) async fn note_erased(&self, day: u32, name: &str) -> Result<(), ArchiveError> {
+        Ok(self.storage.write_plain(&format!("{}/{name}", self.erased_folder(day)), Bytes::new()).await?)
+    }
+
+    pub(crate) async fn has_runs(&self, file: FileId) -> Result<bool, ArchiveError> {
+        match self.storage.read_range(&self.runs(file), 0..0).await.map_err(ArchiveError::from) {
+            Err(ArchiveError::Damaged(_)) => Ok(true),
+            read => Ok(read?.is_some()),
+        }
     }
 
     /// Returns an object's name with the storage's location.

@@ -9,7 +9,10 @@ use parquet::errors::{ParquetError, Result};
 use parquet::file::properties::{EnabledStatistics, WriterProperties};
 use parquet::file::writer::{SerializedFileWriter, SerializedRowGroupWriter};
 use parquet::schema::parser::parse_message_type;
+use proto::temporal::api::enums::v1::IndexedValueType;
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
+use serde_json::Value;
+use statemachine::state::Namespace;
 use statemachine::time::nanos_of_timestamp;
 
 /// docs/archive.md describes the columns. Users' queries depend on their names and types.
@@ -53,7 +56,7 @@ impl<T> Column<T> {
     }
 }
 
-pub(crate) fn encode(namespace: &str, runs: impl Iterator<Item = WorkflowExecutionInfo>) -> Result<Vec<u8>> {
+pub(crate) fn encode(namespace: &Namespace, runs: impl Iterator<Item = WorkflowExecutionInfo>) -> Result<Vec<u8>> {
     let (mut texts, mut numbers) = <([Column<ByteArray>; TEXTS], [Column<i64>; NUMBERS])>::default();
     for run in runs {
         numbers.iter_mut().zip(numbers_of(&run)).for_each(|(column, value)| column.push(value));
@@ -72,14 +75,22 @@ pub(crate) fn encode(namespace: &str, runs: impl Iterator<Item = WorkflowExecuti
     file.into_inner()
 }
 
-fn texts_of(namespace: &str, run: WorkflowExecutionInfo) -> [Option<String>; TEXTS] {
+fn texts_of(namespace: &Namespace, run: WorkflowExecutionInfo) -> [Option<String>; TEXTS] {
     let (status, own) = (status_name(run.status()), run.execution.unwrap_or_default());
     let (parent_workflow_id, parent_run_id) = run.parent_execution.map(|it| (it.workflow_id, it.run_id)).unzip();
     let root_workflow_id = run.root_execution.map_or_else(|| own.workflow_id.clone(), |root| root.workflow_id);
     let attributes = run.search_attributes.unwrap_or_default().indexed_fields.into_iter();
-    let attributes = attributes.filter_map(|(name, payload)| Some((name, serde_json::from_slice(&payload.data).ok()?)));
+    let attributes = attributes.filter_map(|(name, payload)| {
+        let is_single =
+            namespace.search_attributes.get(&name).is_some_and(|kind| *kind != IndexedValueType::KeywordList as i32);
+        match serde_json::from_slice(&payload.data).ok()? {
+            // Older SDKs send every value as a list.
+            Value::Array(mut values) if is_single && values.len() == 1 => Some((name, values.pop()?)),
+            value => Some((name, value)),
+        }
+    });
     [
-        Some(namespace.into()),
+        namespace.info.as_ref().map(|info| info.name.clone()),
         Some(own.workflow_id),
         Some(own.run_id),
         run.r#type.map(|kind| kind.name),
@@ -88,7 +99,7 @@ fn texts_of(namespace: &str, run: WorkflowExecutionInfo) -> [Option<String>; TEX
         parent_workflow_id,
         parent_run_id,
         Some(root_workflow_id),
-        Some(serde_json::Value::Object(attributes.collect()).to_string()),
+        Some(Value::Object(attributes.collect()).to_string()),
     ]
 }
 

@@ -11,6 +11,7 @@ use statemachine::archive::{day_of, File};
 use statemachine::state::Namespace;
 use tokio::time::Instant;
 
+use crate::folders::given_up;
 use crate::open::note_damage;
 use crate::runs_file::{info, Head};
 use crate::{Archive, ArchiveError, CALL_TIMEOUT, STEP_TIME};
@@ -52,6 +53,9 @@ impl Archive {
                     true => Ok(head),
                     false => Err(folders.damaged(&folders.runs(id), "it has other runs than the cluster has written")),
                 });
+                if head.is_err() && folders.erased(id.day).await?.contains(&given_up(id)) {
+                    continue;
+                }
                 let entries = head.inspect_err(note_damage)?.contents.entries;
                 blocking::in_place(|| entries.iter().rev().filter_map(info).for_each(|run| page.add(run)));
             }

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use everstep_base::{blocking, boxed};
@@ -19,14 +20,24 @@ use crate::runs_file::{again_if_damaged, digest, Head};
 use crate::{record, Archive, ArchiveError};
 
 const CACHED_RUNS_MAX: usize = 64;
+/// Another cluster with the same storage may erase a run, which leaves this cluster's stub.
+const CACHED_FOR: Duration = Duration::from_secs(30);
 
 /// The runs that were opened last, so that the pages of one history need one read of the storage.
 pub(crate) struct Opened {
-    /// The rows by their record's digest, with their size; the most recently used come last.
-    cached: Mutex<VecDeque<(Bytes, u64, Arc<MemoryKv>)>>,
+    /// The most recently used come last.
+    cached: Mutex<VecDeque<Cached>>,
     /// A permit for each KiB that reading and decoding takes.
     loading: Semaphore,
     bytes_max: u64,
+}
+
+#[derive(Clone)]
+struct Cached {
+    digest: Bytes,
+    bytes: u64,
+    loaded: Instant,
+    rows: Arc<MemoryKv>,
 }
 
 impl Opened {
@@ -38,20 +49,21 @@ impl Opened {
 
     fn get(&self, stub: &Stub) -> Option<Arc<MemoryKv>> {
         let mut cached = self.cached.lock();
-        let at = cached.iter().position(|(digest, ..)| *digest == stub.digest)?;
+        cached.retain(|it| it.loaded.elapsed() < CACHED_FOR);
+        let at = cached.iter().position(|it| it.digest == stub.digest)?;
         let found = cached.remove(at)?;
         cached.push_back(found.clone());
-        Some(found.2)
+        Some(found.rows)
     }
 
     fn insert(&self, stub: &Stub, rows: Arc<MemoryKv>) {
         let mut cached = self.cached.lock();
-        let is_full = |cached: &VecDeque<(Bytes, u64, _)>| {
+        let is_full = |cached: &VecDeque<Cached>| {
             cached.len() >= CACHED_RUNS_MAX
-                || cached.iter().map(|it| it.1).sum::<u64>() + stub.plain_bytes > self.bytes_max
+                || cached.iter().map(|it| it.bytes).sum::<u64>() + stub.plain_bytes > self.bytes_max
         };
         while is_full(&cached) && cached.pop_front().is_some() {}
-        cached.push_back((stub.digest.clone(), stub.plain_bytes, rows));
+        cached.push_back(Cached { digest: stub.digest.clone(), bytes: stub.plain_bytes, loaded: Instant::now(), rows });
     }
 }
 

@@ -122,7 +122,7 @@ impl Head {
     ) -> Result<Encoded, ArchiveError> {
         let failed =
             |why: &dyn std::fmt::Display| ArchiveError::Storage(format!("cannot encode {}: {why}", folders.runs(file)));
-        let index = index::encode(folders.namespace_name(), self.contents.entries.iter().filter_map(info));
+        let index = index::encode(folders.namespace, self.contents.entries.iter().filter_map(info));
         let index = Bytes::from(index.map_err(|error| failed(&error))?);
         self.contents.index_digest = digest(&index);
         let contents =

@@ -49,8 +49,13 @@ impl Health<'_> {
             (Some(_), true) | (None, false) => {}
         }
         self.is_failing = failure.is_some();
-        self.archive.server.note_archive_error(self.shard, failure.map(ToString::to_string));
+        self.archive.server.note_archive_error(self.shard, failure.map(one_line));
     }
+}
+
+/// A proxy before the storage may answer with a whole web page.
+fn one_line(error: &ArchiveError) -> String {
+    error.to_string().chars().map(|it| if it.is_control() { ' ' } else { it }).take(500).collect()
 }
 
 impl Drop for Health<'_> {
@@ -156,7 +161,15 @@ impl Archive {
         }
         // An erasure finds a run by the table of contents, so no index is written before it.
         folders.storage.write(&folders.runs(id), runs).await?;
-        folders.storage.write_plain(&folders.index(id), index).await?;
+        if let Err(error) = folders.storage.write_plain(&folders.index(id), index).await {
+            // Each attempt has a file of its own, and a lasting fault would pile them up.
+            let taken_back = async {
+                folders.storage.delete(&folders.index(id)).await?;
+                folders.storage.delete(&folders.runs(id)).await
+            };
+            taken_back.await.unwrap_or_else(|error| tracing::debug!(%error, "cannot take an upload back"));
+            return Err(error.into());
+        }
         for stub in archived.iter_mut().filter_map(|run| run.stub.as_mut()) {
             (stub.file, stub.offset) = (id.number, head.bytes + stub.offset);
         }

@@ -6,8 +6,8 @@ use everstep_base::{blocking, boxed};
 use statemachine::archive::{VerifyArchiveRequest, VerifyArchiveResponse};
 use statemachine::state::Namespace;
 
-use crate::folders::Folders;
-use crate::runs_file::{again_if_damaged, digest, is_among, rewrite, Head};
+use crate::folders::{given_up, Folders};
+use crate::runs_file::{again_if_damaged, digest, info, is_among, Head};
 use crate::walk::{Found, Walk};
 use crate::{Archive, ArchiveError};
 
@@ -22,19 +22,44 @@ impl Archive {
         request: VerifyArchiveRequest,
     ) -> Result<VerifyArchiveResponse, ArchiveError> {
         let (folders, _maintaining) = (self.folders(namespace)?, self.maintaining.lock().await);
-        let mut walk = Walk::new(self, &folders, request.cursor.unwrap_or_default(), request.first_day).await?;
+        match request.repair {
+            true => folders.storage.prepare_writes().await?,
+            false => folders.storage.check_key_object().await?,
+        }
+        let mut walk = Walk::new(self, &folders, request.cursor.clone().unwrap_or_default(), request.first_day).await?;
         let mut response = VerifyArchiveResponse::default();
         while let Some(found) = walk.next().await? {
             let checked = async {
+                if let Some(is_deleted) = drop_index(&folders, &found, &request).await? {
+                    response.repaired += u64::from(is_deleted);
+                    return Ok(0);
+                }
+                if walk.erased.contains(&given_up(found.id)) {
+                    let record =
+                        folders.path(&format!("{}/{}", folders.erased_folder(found.id.day), given_up(found.id)));
+                    let why = format!("it was given up, so erasures have skipped it; repeat them, and delete {record}");
+                    return Err(folders.damaged(&folders.runs(found.id), &why));
+                }
                 let head = again_if_damaged(|| check_runs(&folders, &found)).await?;
                 match check_rest(&folders, &found, &head, &walk.erased).await {
                     Err(ArchiveError::Damaged(_)) if request.repair => {
-                        rewrite(&folders, found.id).await?;
+                        let runs = head.contents.entries.iter().filter_map(info).filter_map(|run| run.execution);
+                        let erased = runs
+                            .filter(|run| walk.erased.contains(&run.run_id))
+                            .map(|run| (run.run_id, run.workflow_id));
+                        self.erase_runs(&folders, found.id, &erased.collect()).await?;
                         response.repaired += 1;
                     }
                     checked => checked?,
                 }
-                Ok::<_, ArchiveError>(head.contents.entries.iter().filter(|entry| !entry.info.is_empty()).count() as u64)
+                let is_known = found.row.is_some();
+                Ok::<_, ArchiveError>(
+                    head.contents
+                        .entries
+                        .iter()
+                        .filter(|entry| is_known && !entry.info.is_empty() && !is_among(entry, &walk.erased))
+                        .count() as u64,
+                )
             };
             match checked.await {
                 Ok(runs) => response.runs += runs,
@@ -49,6 +74,32 @@ impl Archive {
         }
         Ok(response)
     }
+}
+
+/// Deletes the index of a file whose runs are missing, if the request allows that. Returns whether it has, or `None` for a file
+/// that must have its runs.
+async fn drop_index(
+    folders: &Folders<'_>,
+    found: &Found,
+    request: &VerifyArchiveRequest,
+) -> Result<Option<bool>, ArchiveError> {
+    let (runs, index) = (folders.runs(found.id), folders.index(found.id));
+    let is_given_up = request.give_up.contains(&folders.path(&runs));
+    if is_given_up && folders.has_runs(found.id).await? {
+        let path = folders.path(&runs);
+        return Err(ArchiveError::Damaged(format!("{path} is not missing, so it is not given up; move it away first")));
+    } else if !is_given_up && !found.is_lone_index(folders).await? {
+        return Ok(None);
+    } else if !is_given_up && folders.storage.read_plain(&index).await?.is_none() {
+        return Ok(Some(false));
+    } else if !is_given_up && !request.repair {
+        return Err(folders.damaged(&index, "it is the index of no file; `--repair` deletes it"));
+    }
+    folders.storage.delete(&index).await?;
+    if is_given_up {
+        folders.note_erased(found.id.day, &given_up(found.id)).await?;
+    }
+    Ok(Some(true))
 }
 
 /// Checks what cannot be repaired: the table of contents and the records.

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use statemachine::archive::{Cursor, File, FileId};
 use tokio::time::Instant;
 
-use crate::folders::{day_folder, parse_day, parse_number, Folders, ERASED, INDEX, RUNS};
+use crate::folders::{day_folder, given_up, parse_day, parse_number, Folders, ERASED, INDEX, RUNS};
 use crate::{Archive, ArchiveError, STEP_TIME};
 
 /// What is known of a file before it is read.
@@ -17,6 +17,13 @@ pub(crate) struct Found {
     pub(crate) row: Option<File>,
     /// The size in the storage's listing.
     pub(crate) bytes: Option<u64>,
+}
+
+impl Found {
+    /// Returns whether at most the index is there, as after an upload that was taken back.
+    pub(crate) async fn is_lone_index(&self, folders: &Folders<'_>) -> Result<bool, ArchiveError> {
+        Ok(self.row.is_none() && !folders.has_runs(self.id).await?)
+    }
 }
 
 pub(crate) struct Walk<'a> {
@@ -113,6 +120,7 @@ impl<'a> Walk<'a> {
             }
         }
         self.files.retain(|number, _| resumed.is_none_or(|last| *number > last.number));
+        self.files.retain(|_, file| file.bytes.is_some() || !self.erased.contains(&given_up(file.id)));
         Ok(true)
     }
 

@@ -50,6 +50,9 @@ enum Command {
         /// Write missing or changed Parquet files again, and complete interrupted erasures.
         #[arg(long)]
         repair: bool,
+        /// Give up the runs of a missing file, by the name that this command prints: lists and the index go on without them.
+        #[arg(long, value_name = "FILE")]
+        give_up: Vec<String>,
         #[command(flatten)]
         connection: Connection,
     },
@@ -118,11 +121,11 @@ pub(super) async fn run(Args { command, output }: Args) -> anyhow::Result<ExitCo
     let mut client = Client { service, namespace: connection.namespace.clone(), output };
     let is_sound = match command {
         Command::Flush { .. } => client
-            .flush()
+            .flush(false)
             .await
             .and_then(|()| output.result("No closed workflow waits for the archive."))
             .map(|()| true),
-        Command::Verify { since, repair, .. } => client.verify(&since, repair).await,
+        Command::Verify { since, repair, give_up, .. } => client.verify(&since, repair, give_up).await,
         Command::Erase { workflow_id, run_id, since, confirm, .. } => {
             client.erase(workflow_id, run_id.unwrap_or_default(), &since, &confirm).await
         }
@@ -152,11 +155,15 @@ fn backlog_text(backlog: &Backlog) -> String {
 }
 
 impl Client {
-    async fn flush(&mut self) -> anyhow::Result<()> {
+    /// Waits for the uploads. If they are `optional`, the namespace's archival may be disabled.
+    async fn flush(&mut self, optional: bool) -> anyhow::Result<()> {
         let mut request = FlushArchiveRequest { namespace: self.namespace.clone(), cursor: None };
         let (mut before, mut progress) = ((u64::MAX, 0), Instant::now());
         loop {
-            let response = self.service.flush_archive(request.clone()).await.map_err(refusal)?.into_inner();
+            let response = match self.service.flush_archive(request.clone()).await {
+                Err(status) if optional && status.code() == tonic::Code::FailedPrecondition => return Ok(()),
+                response => response.map_err(refusal)?.into_inner(),
+            };
             let Backlog { runs, oldest, .. } = response.backlog.unwrap_or_default();
             if response.cursor.is_none() {
                 return Ok(());
@@ -168,15 +175,15 @@ impl Client {
                 progress.elapsed() < FLUSH_PATIENCE,
                 "{waiting} cannot be archived; `everstep cluster status` says why"
             );
-            eprintln!("Waiting for {waiting}.");
+            eprintln!("Waiting for {waiting}. If that lasts, `everstep cluster status` says why.");
             request.cursor = response.cursor;
         }
     }
 
     /// Returns whether the archive is sound.
-    async fn verify(&mut self, since: &Since, repair: bool) -> anyhow::Result<bool> {
+    async fn verify(&mut self, since: &Since, repair: bool, give_up: Vec<String>) -> anyhow::Result<bool> {
         let (namespace, first_day) = (self.namespace.clone(), since.since.unwrap_or_default());
-        let mut request = VerifyArchiveRequest { namespace, first_day, repair, cursor: None };
+        let mut request = VerifyArchiveRequest { namespace, first_day, repair, give_up, cursor: None };
         let (mut files, mut runs, mut repaired, mut problems) = (0, 0, 0, Vec::new());
         let backlog = loop {
             let response = self.service.verify_archive(request.clone()).await.map_err(refusal)?.into_inner();
@@ -220,13 +227,13 @@ impl Client {
         let mut request =
             EraseFromArchiveRequest { namespace, workflow_ids, run_id, first_day, dry_run: true, cursor: None };
         self.service.erase_from_archive(request.clone()).await.map_err(refusal)?;
-        self.flush().await?;
+        self.flush(true).await?;
         let planned = self.service.erase_from_archive(request.clone()).await.map_err(refusal)?.into_inner();
         let listed = String::from_iter(
             planned.archived.iter().map(|(id, runs)| format!("  {id:?}: {}\n", counted(*runs, "run"))),
         );
         confirm.ask(&format!(
-            "This erases from the archive of {:?}{}, for good:\n{listed}",
+            "This erases from the archive of {:?}{}, for good, with any runs that a restore has undone:\n{listed}",
             self.namespace,
             since.text()
         ))?;
@@ -273,7 +280,7 @@ impl Client {
 
     async fn prune(&mut self, before_day: u32, confirm: &Confirm) -> anyhow::Result<()> {
         self.prune_pages(before_day, true).await?;
-        self.flush().await?;
+        self.flush(true).await?;
         let (runs, _) = self.prune_pages(before_day, true).await?;
         let (what, before) = (counted(runs, "archived run"), day_text(before_day));
         confirm

@@ -293,18 +293,20 @@ impl RawStorage {
 
     /// Deletes the temporary files that interrupted uploads have left in a folder. In a bucket, a lifecycle rule must
     /// do this.
-    pub fn delete_unfinished(&self, folder: &str, age: TimeDelta) -> anyhow::Result<()> {
-        let Some(top) = &self.folder else { return Ok(()) };
+    ///
+    /// Returns the files that are younger than `age`, with the times of their last change. They may be in use: a writer whose
+    /// file is deleted would publish the half-written file of the next writer, which gets the same name.
+    pub fn delete_unfinished(&self, folder: &str, age: TimeDelta) -> anyhow::Result<Vec<(PathBuf, DateTime<Utc>)>> {
+        let Some(top) = &self.folder else { return Ok(Vec::new()) };
         blocking::in_place(|| {
-            for entry in fs_err::read_dir(top.join(folder)).into_iter().flatten().flatten() {
-                let is_old = || {
-                    Ok::<_, std::io::Error>(Utc::now() - DateTime::<Utc>::from(entry.metadata()?.modified()?) >= age)
-                };
-                if entry.file_name().to_string_lossy().contains('#') && is_old().unwrap_or(false) {
-                    fs_err::remove_file(entry.path())?;
+            let (entries, mut young) = (fs_err::read_dir(top.join(folder)).into_iter().flatten().flatten(), Vec::new());
+            for entry in entries.filter(|entry| entry.file_name().to_string_lossy().contains('#')) {
+                match entry.metadata().and_then(|file| file.modified()).map(DateTime::<Utc>::from) {
+                    Ok(changed) if Utc::now() - changed >= age => fs_err::remove_file(entry.path())?,
+                    changed => young.extend(changed.ok().map(|changed| (entry.path(), changed))),
                 }
             }
-            Ok(())
+            Ok(young)
         })
     }
 

@@ -230,7 +230,9 @@ async fn archived_runs_are_read_and_listed_like_the_others() {
         it.client.clone().get_workflow_execution_history(request.clone()).await.expect("a page").get_ref().archived
     );
     request.skip_archival = true;
-    assert_eq!(refusal(it.client.clone().get_workflow_execution_history(request).await).0, Code::NotFound);
+    assert_eq!(refusal(it.client.clone().get_workflow_execution_history(request.clone()).await).0, Code::NotFound);
+    request.wait_new_event = true;
+    it.client.clone().get_workflow_execution_history(request).await.expect("SDKs get the result");
     let request =
         service::DeleteWorkflowExecutionRequest { namespace: "default".into(), workflow_execution: execution("a", "") };
     assert!(refusal(it.client.clone().delete_workflow_execution(request).await).1.contains("only in the archive"));
@@ -278,6 +280,7 @@ async fn runs_stay_while_the_storage_is_another_until_archival_is_disabled() {
     assert!(refusal(it.flush().await).1.contains("must be the same folder or bucket on all nodes"));
     assert_eq!((it.closed_in_cluster().await, files_below(&it.root(), "runs").len()), (1, 0));
     it.set((Disabled, Disabled), "").await.expect("it is disabled");
+    assert!(refusal(it.flush().await).1.contains("archival is disabled"));
     until(|| async { it.closed_in_cluster().await == 0 }).await;
     assert_eq!(refusal(it.describe("a", "").await).0, Code::NotFound);
 }
@@ -325,6 +328,15 @@ async fn an_erasure_leaves_nothing_of_its_workflow_and_all_of_the_others() {
     let file = files_below(&it.root(), "runs").remove(0);
     let before = fs_err::read(&file).expect("a file");
     fs_err::write(format!("{}#1", file.display()), &before).expect("an interrupted write");
+    let request = EraseFromArchiveRequest {
+        namespace: "default".into(),
+        workflow_ids: vec!["other".into()],
+        ..Default::default()
+    };
+    let problems = it.service.clone().erase_from_archive(request).await.expect("it is searched").into_inner().problems;
+    assert!(problems.concat().contains(".runs#1"), "its writer may still be there: {problems:?}");
+    let part = std::fs::File::open(format!("{}#1", file.display())).expect("it has stayed");
+    part.set_modified(std::time::SystemTime::now() - Duration::from_secs(3600)).expect("it ages");
     assert!(it.has_text("zqxjv") && it.has_text("ZQXJV"));
     it.close("zqxjv").await;
 
@@ -340,4 +352,59 @@ async fn an_erasure_leaves_nothing_of_its_workflow_and_all_of_the_others() {
     assert!(!it.has_text("ZQXJV"));
     let request = PruneArchiveRequest { namespace: "default".into(), before_day: u32::MAX, ..Default::default() };
     assert!(refusal(it.service.clone().prune_archive(request).await).1.contains("only days that are over"));
+}
+
+#[tokio::test]
+async fn a_lost_file_can_be_given_up() {
+    let it = Archived::enabled().await;
+    it.close("lost").await;
+    it.flush().await.expect("it is uploaded");
+    let file = files_below(&it.root(), "runs").remove(0);
+    it.close("kept").await;
+    it.expire().await;
+    let give_up = async || {
+        let request = VerifyArchiveRequest {
+            namespace: "default".into(),
+            give_up: vec![file.display().to_string()],
+            ..Default::default()
+        };
+        it.service.clone().verify_archive(request).await.expect("it is read").into_inner().problems.concat()
+    };
+    assert!(give_up().await.contains("is not missing"));
+    let away = it.directory.path().join("away");
+    fs_err::rename(&file, &away).expect("it is lost");
+    assert_eq!(refusal(it.list("").await).0, Code::DataLoss);
+    assert_eq!([give_up().await, it.problems(false).await, it.list("").await.expect("a list")], ["", "", "kept"]);
+    assert_eq!((it.erase("kept").await, it.has_text("lost")), (1, false));
+    fs_err::rename(&away, &file).expect("it is found");
+    assert!(it.problems(true).await.contains("erasures have skipped it"));
+}
+
+#[tokio::test]
+async fn a_lost_key_object_is_no_damage_and_is_written_again() {
+    let key = tempfile::NamedTempFile::new().expect("a file");
+    fs_err::write(key.path(), "0123456789abcdef".repeat(4)).expect("a key");
+    let it = Archived::new(|config| config.archive.key_files = vec![key.path().into()]).await;
+    it.set((Enabled, Enabled), &format!("file://{}/shop", it.root().display())).await.expect("it is enabled");
+    it.close("a").await;
+    it.flush().await.expect("it is uploaded");
+    // These plain objects come first in a listing.
+    (0..20).for_each(|number| fs_err::write(it.root().join(format!("archives/{number}")), "").expect("a marker"));
+    fs_err::remove_dir_all(it.root().join("everstep-keys")).expect("it is lost");
+    let request = VerifyArchiveRequest { namespace: "default".into(), ..Default::default() };
+    assert!(refusal(it.service.clone().verify_archive(request).await).1.contains("put a copy back"));
+    assert_eq!([it.problems(true).await, it.problems(false).await], [""; 2]);
+}
+
+#[tokio::test]
+async fn a_repair_completes_an_erasure_that_has_only_recorded_its_run() {
+    let it = Archived::enabled().await;
+    let run_id = it.close("zqxjv").await;
+    it.expire().await;
+    it.history("zqxjv", "").await.expect("it is read, and cached");
+    let erased = files_below(&it.root(), "runs").remove(0).with_file_name("erased");
+    fs_err::create_dir(&erased).and_then(|()| fs_err::write(erased.join(run_id), "")).expect("it is recorded");
+    assert!(it.problems(false).await.contains("still has a run that was erased"));
+    assert_eq!(it.problems(true).await, "");
+    assert_eq!((refusal(it.history("zqxjv", "").await).0, it.has_text("ZQXJV")), (Code::NotFound, false));
 }

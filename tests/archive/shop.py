@@ -96,8 +96,10 @@ class Shop:
         client = await self.client()
 
         async def one(number):
-            customer = SearchAttributePair(SearchAttributeKey.for_keyword("Customer"), ("acme", "zeta")[number % 2])
-            options = {"search_attributes": TypedSearchAttributes([customer]), "memo": {"card": CARD}}
+            customer = ("acme", "zeta")[number % 2]
+            typed = TypedSearchAttributes([SearchAttributePair(SearchAttributeKey.for_keyword("Customer"), customer)])
+            # The older form sends a list.
+            options = {"search_attributes": typed if number else {"Customer": [customer]}, "memo": {"card": CARD}}
             arguments, name = [CARD, number % 3 == 0], f"order-{number}"
             handle = await client.start_workflow(Order.run, args=arguments, id=name, task_queue="orders", **options)
             with contextlib.suppress(WorkflowFailureError):

@@ -36,7 +36,7 @@ async def check(shop, bucket, histories):
 
 
 async def survive_an_outage(shop, bucket):
-    bucket.before = lambda request: request.path.startswith("/company-archive/everstep")
+    bucket.before = lambda request: request.method == "PUT" and request.path.endswith(".parquet")
     histories = await shop.place(range(10))
 
     async def status_names_the_failure():
@@ -46,6 +46,8 @@ async def survive_an_outage(shop, bucket):
     assert await shop.count() == 10
     bucket.before = lambda _: False
     await shop.await_retention()
+    extensions = [name.rpartition(".")[2] for name in bucket.sizes("everstep/")]
+    assert extensions.count("runs") == extensions.count("parquet"), "failed uploads are taken back"
     return histories
 
 

@@ -4,7 +4,7 @@ import asyncio
 import pathlib
 import re
 
-from shop import CARD, ORDERS, Shop, history
+from shop import CARD, ORDERS, Shop, history, run
 
 PAGE = (pathlib.Path(__file__).parents[2] / "docs/archive.md").read_text()
 COMMANDS = re.findall(r"^ *((?:temporal|everstep) .*)", PAGE, re.MULTILINE)
@@ -33,6 +33,7 @@ def test_the_manual_works_as_written(tmp_path, bucket):
 
         assert set(re.findall(r"order-(\d+)", shop.run(listing))) == set(map(str, range(0, 20, 3)))
         assert "COMPLETED" in shop.run(describe) and shop.run(show) == shown
+        assert CARD.upper() in shop.run("temporal workflow result --namespace orders --workflow-id order-17")
         check_queries(bucket, histories)
         shop.run(flush)
         assert "is intact: 20 runs" in shop.run(verify)
@@ -44,6 +45,7 @@ def test_the_manual_works_as_written(tmp_path, bucket):
         assert "deleted 0 objects" in shop.run(f"{prune} --yes")
         assert "is intact: 19 runs" in shop.run(verify)
 
+        assert "is an archive" in run("everstep backup list --storage s3://company-archive/everstep", bucket, code=1)
         name = next(name for name in bucket.sizes("everstep") if name.endswith(".runs"))
         stored = bucket.call("GET", f"/{name}")
         assert CARD[:9].encode() in stored, "the search of test_faults.py finds a payload that is not encrypted"
@@ -53,13 +55,20 @@ def test_the_manual_works_as_written(tmp_path, bucket):
 
 def test_an_import_keeps_the_archival(tmp_path, bucket):
     source, target = Shop(tmp_path / "source"), Shop(tmp_path / "target")
-    with source.dev(bucket, f"{ORDERS} --archive {tmp_path}/old"), target.dev(bucket, f"--archive {tmp_path}/new"):
+    with (
+        source.dev(bucket, f"{ORDERS} --archive {tmp_path}/old --archive-delay 1h"),
+        target.dev(bucket, f"--archive {tmp_path}/new"),
+    ):
         source.update("--history-archival-state enabled")
         histories = asyncio.run(source.place(range(3)))
         moved = f"--from {source.address} --namespace orders"
         assert f'archival goes on in "file://{tmp_path}/new"' in target.run(f"everstep import copy {moved}")
         assert not list((tmp_path / "new").rglob("*.runs")), "copies are not archived"
+        (tmp_path / "old").rename(tmp_path / "away")
+        assert "that it cannot archive" in target.run(f"everstep import finish {moved}", code=1)
+        (tmp_path / "away").rename(tmp_path / "old")
         target.run(f"everstep import finish {moved}")
+        assert list((tmp_path / "old").rglob("*.runs")), "the source's archive is flushed"
         histories |= asyncio.run(target.place(range(3, 6)))
         target.update("--retention 1s")
 

@@ -86,7 +86,8 @@ pub async fn get(
     };
     let archived = found.is_err();
     let mut found = match found {
-        Err(error) if !message.skip_archival => {
+        // SDKs skip the archive whenever they wait for a result, because Temporal cannot wait there.
+        Err(error) if !message.skip_archival || message.wait_new_event => {
             Box::pin(read_archived(frontend, &call, &namespace, read(&request), error)).await?
         }
         found => found?,

@@ -25,6 +25,7 @@ const FIELDS: &[&str] = &[
     "deployment_name",
     "dry_run",
     "endpoint",
+    "give_up",
     "history_archival_state",
     "history_archival_uri",
     "id",

@@ -11,6 +11,8 @@ use crate::state::Namespace;
 use crate::{Context, Reject, Rule};
 
 const FOLDER_BYTES_MAX: usize = 500;
+/// The folders of the storage's markers and keys.
+const RESERVED: [&str; 2] = ["archives", "everstep-keys"];
 
 /// Returns the archival settings of a registration.
 pub fn of_registration(request: &RegisterNamespaceRequest) -> NamespaceConfig {
@@ -45,6 +47,7 @@ pub fn folder<'u>(root: &Root, uri: &'u str) -> Option<&'u str> {
     let is_name = |name: &str| {
         !name.is_empty()
             && !name.starts_with('.')
+            && !RESERVED.contains(&name)
             && name.bytes().all(|it| it.is_ascii_alphanumeric() || b"._-".contains(&it))
     };
     match rest {
@@ -102,7 +105,8 @@ fn change_uris(config: &mut NamespaceConfig, wanted: &NamespaceConfig, root: &Ro
 
 fn outside(root: &Root) -> Reject {
     Reject::invalid_argument(format!(
-        "an archival URI must be {}, or a folder below it whose names have only letters, digits, '.', '_' and '-'",
+        "an archival URI must be {}, or a folder below it whose names have only letters, digits, '.', '_' and '-', and are \
+         none of {RESERVED:?}",
         root.uri
     ))
 }
@@ -136,7 +140,8 @@ mod tests {
         let root = Root { uri: "s3://bucket/archive".into(), id: String::new() };
         let below = |rest: &str| folder(&root, &format!("s3://bucket/archive{rest}")).map(str::to_owned);
         assert_eq!([below(""), below("/"), below("/a/b-1.x/")], ["", "", "a/b-1.x"].map(|it| Some(it.to_owned())));
-        for rest in ["2", "/..", "/a/../../b", "//a", "/a//b", "/%2e%2e", "/a?b", "/a\\b", "/ü", "/day=1"] {
+        for rest in ["2", "/..", "/a/../../b", "//a", "/a//b", "/%2e%2e", "/a?b", "/a\\b", "/ü", "/day=1", "/archives"]
+        {
             assert_eq!(below(rest), None, "{rest}");
         }
         assert_eq!(folder(&root, "s3://other/archive"), None);

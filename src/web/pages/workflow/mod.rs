@@ -76,6 +76,14 @@ struct Described {
 }
 
 impl Described {
+    /// Refuses an action that an archived run does not allow.
+    fn in_cluster(self, action: &str) -> Result<Self, Status> {
+        match self.is_archived {
+            true => Err(Status::failed_precondition(format!("An archived run cannot be {action}."))),
+            false => Ok(self),
+        }
+    }
+
     fn is_open(&self) -> bool {
         matches!(self.info.status(), WorkflowExecutionStatus::Running | WorkflowExecutionStatus::Paused)
     }

@@ -26,7 +26,12 @@ const METADATA: &str = "__temporal_workflow_metadata";
 
 pub(crate) async fn page(Extension(api): User, Path(run): Path<Run>) -> Result<Page, ErrorPage> {
     let described = run.describe(&api).await?;
-    Ok(run.page(&api, &described, View::Queries, form(&run, html! {})))
+    let body = if described.is_archived {
+        html! { p.soft { "An archived run answers no queries." } }
+    } else {
+        form(&run, html! {})
+    };
+    Ok(run.page(&api, &described, View::Queries, body))
 }
 
 pub(crate) async fn ask(Extension(api): User, Path(run): Path<Run>, body: String) -> Result<Page, ErrorPage> {

@@ -43,7 +43,7 @@ pub(crate) async fn form(
     Path(run): Path<Run>,
     Query(Before { before }): Query<Before>,
 ) -> Result<Page, ErrorPage> {
-    let last = run.describe(&api).await?.info.history_length;
+    let last = run.describe(&api).await?.in_cluster("reset")?.info.history_length;
     let Some(before) = before else {
         let events = run.events(&api, last - WINDOW + 1..=last).await?;
         return Ok(question(&run.namespace, Tab::Workflows, "Reset to where?", choices(&run, last, &steps(&events))));
