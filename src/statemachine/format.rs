@@ -255,6 +255,8 @@ rules! {
     PriorityAttributes since V4;
     /// A namespace can archive its closed runs, which retention deletes only afterwards.
     Archival since V4;
+    /// A patch counts as a schedule's last event, so that it never deletes a schedule that has no further actions.
+    PatchKeepsSchedule since V4;
 }
 
 /// A format version. A release freezes its newest format, so the first new rule after a release needs a new format.

@@ -36,6 +36,8 @@ pub enum KnownFault {
     DeletedBaseLosesChild,
     /// A reset terminates the open run of another chain with the same workflow id without telling that run's parent.
     ResetEndsOtherChainSilently,
+    /// Unpausing a schedule whose last action is a week old deletes it at once, so a retry of the patch does not find it.
+    PatchDeletesSchedule,
 }
 
 impl KnownFault {
@@ -53,6 +55,7 @@ impl KnownFault {
             Self::ResetWithinActivity => Some(Rule::ResetKeepsActivitiesWhole),
             Self::ResetOfClosedRunLosesChild | Self::DeletedBaseLosesChild => Some(Rule::ResetFollowsChildren),
             Self::ResetEndsOtherChainSilently => Some(Rule::ResetNotifiesOtherParent),
+            Self::PatchDeletesSchedule => Some(Rule::PatchKeepsSchedule),
             Self::StartOverHistoryLimit | Self::CauseBeyondKept => None,
         }
     }

@@ -7,7 +7,7 @@ use super::{advance, due, Schedule, BACKFILLS_MAX};
 use crate::op::{answer, Done};
 use crate::reject::Decided;
 use crate::time::nanos_of_timestamp;
-use crate::{checked, Context, Reject};
+use crate::{checked, Context, Reject, Rule};
 
 pub fn decide(ctx: &mut Context<'_, '_>, op: checked::PatchSchedule<'_>) -> Decided<answer::Kind> {
     let checked::PatchSchedule { namespace, request, .. } = op;
@@ -17,6 +17,9 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: checked::PatchSchedule<'_>) -> Deci
     }
     due::take(ctx, &mut schedule)?;
     apply(ctx, &mut schedule, &request.patch.clone().unwrap_or_default())?;
+    if ctx.has(Rule::PatchKeepsSchedule) {
+        schedule.row.last_event_time = ctx.now;
+    }
     advance::advance(ctx, schedule)?;
     Ok(answer::Kind::Done(Done {}))
 }

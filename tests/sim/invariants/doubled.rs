@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use proto::everstep::schedule::v1 as schedule;
 use proto::Message;
 use statemachine::budget::Cost;
 use statemachine::limits::Limits;
@@ -64,7 +65,11 @@ pub fn check(world: &mut World, shard: usize, proposal: &Proposal, first: &Outco
         .is_some_and(|row| row.releasing)
         && !is_reject(&first.answer)
         && !first.effects.iter().any(|effect| matches!(effect, Effect::RunChanged { .. }));
-    let is_known = has_closed_at_start(first) && KnownFault::StartOverHistoryLimit.is_in(world.shards[shard].format());
+    let is_patch = matches!(kind, Some(Kind::Schedule(op)) if matches!(op.kind, Some(schedule::op::Kind::Patch(_))));
+    let is_gone =
+        matches!(&second.answer.kind, Some(answer::Kind::Reject(reject)) if reject.message == "schedule not found");
+    let is_known = has_closed_at_start(first) && KnownFault::StartOverHistoryLimit.is_in(world.shards[shard].format())
+        || is_patch && is_gone && KnownFault::PatchDeletesSchedule.is_in(world.shards[shard].format());
     require(is_unheard || was_only_an_id || is_known || is_same(&second.answer, &expected), NAME, || {
         format!("{again:?} was answered {:?}, and then {:?}", expected, second.answer)
     })?;
