@@ -127,9 +127,10 @@ impl Target<'_> {
                 taken_until: self.world.now,
                 ..Default::default()
             };
-            self.step(Step::PutSchedule(put))?;
-            if self.random.percent(30) {
-                self.step(Step::RemoveSchedule(migration::RemoveSchedule { schedule_id }))?;
+            self.step(Step::PutSchedule(put.clone()))?;
+            self.step(Step::RemoveSchedule(migration::RemoveSchedule { schedule_id }))?;
+            if self.random.percent(70) {
+                self.step(Step::PutSchedule(put))?;
             }
         }
         let import =
