@@ -10,14 +10,16 @@ use anyhow::Context;
 use futures::{Stream, StreamExt, TryStreamExt};
 use proto::everstep::migration::v1::StandaloneRef;
 use proto::temporal::api::common::v1::WorkflowExecution;
-use proto::temporal::api::enums::v1::EventType;
+use proto::temporal::api::enums::v1::{EventType, TimeoutType};
+use proto::temporal::api::failure::v1::failure::FailureInfo;
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::HistoryEvent;
 use proto::temporal::api::schedule::v1::schedule_action::Action;
+use proto::temporal::api::workflow::v1::PendingActivityInfo;
 use statemachine::migration::fill_in;
 use statemachine::migration::standalone::identify;
 use statemachine::state::migration::Stage;
-use statemachine::time::nanos_or_zero;
+use statemachine::time::{nanos_or_zero, timestamp, SECOND};
 
 use super::progress::Progress;
 use super::report::{Problem, Report};
@@ -161,6 +163,27 @@ fn is_late(migration: &Migration, phase: Phase, started: Option<prost_types::Tim
     matches!(phase, Phase::Finished(cut) | Phase::Cut(cut) if time_of(started) > cut + margin)
 }
 
+/// Returns when a worker has last begun, continued or failed an attempt. A retry hides the start of the attempt before it.
+fn last_use(activity: &PendingActivityInfo) -> Option<prost_types::Timestamp> {
+    /// How late a source may fire a timeout.
+    const TIMER_LAG_MAX: i64 = 2 * SECOND;
+    let Some(failure) = &activity.last_failure else { return activity.last_started_time };
+    let (options, ended) =
+        (activity.activity_options.clone().unwrap_or_default(), time_of(activity.last_attempt_complete_time));
+    let before_end = |timeout: Option<prost_types::Duration>| {
+        timeout.map_or(0, |it| ended - nanos_or_zero(Some(&it)) - TIMER_LAG_MAX)
+    };
+    let previous = match &failure.failure_info {
+        Some(FailureInfo::TimeoutFailureInfo(info)) => match info.timeout_type() {
+            TimeoutType::StartToClose => before_end(options.start_to_close_timeout),
+            TimeoutType::Heartbeat => before_end(options.heartbeat_timeout),
+            _ => 0,
+        },
+        _ => ended,
+    };
+    Some(timestamp(previous.max(time_of(activity.last_started_time)).max(0)))
+}
+
 async fn phase(migration: &Migration) -> anyhow::Result<Phase> {
     let target = &migration.target;
     let missing = || format!("{target} has no copy of the namespace {:?}", target.namespace);
@@ -217,11 +240,9 @@ async fn compare_run(
             Verdict::Differs("the target does not have it".into())
         });
     };
-    if let Some(activity) =
-        original.rest.pending_activities.iter().find(|it| is_late(migration, phase, it.last_started_time))
-    {
+    if let Some(activity) = original.rest.pending_activities.iter().find(|it| is_late(migration, phase, last_use(it))) {
         return Ok(Verdict::Differs(format!(
-            "a worker has started its activity {:?} at the source after the hand-over",
+            "a worker has run its activity {:?} at the source after the hand-over",
             activity.activity_id
         )));
     }

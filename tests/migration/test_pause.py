@@ -27,15 +27,15 @@ async def run_at_once(source, own, cases_by_server):
                 group.create_task(case(client, Commands(own, other, case.__name__)))
 
 
+async def has_workflows(source):
+    return (await source.count_workflows()).count > 0
+
+
 async def run_activity(source, *activities, identity=""):
     """Lets a workflow schedule activities on the queue "orders", starts one, and returns its token."""
     await source.start_workflow("Order", id="order", task_queue="orders")
     await run_task(source, "orders", *activities, identity=identity)
-
-    async def is_listed():
-        return (await source.count_workflows()).count > 0
-
-    await eventually(is_listed)
+    await eventually(lambda: has_workflows(source))
     return (await take_activity(source, "orders")).task_token
 
 
@@ -105,7 +105,55 @@ async def a_last_attempt_moves_before_it_times_out(source, commands):
     await target.get_async_activity_handle(task_token=token).complete("paid")
 
 
-def test_an_import_neither_doubles_nor_fails_activities(tmp_path):
+async def verify_finds_an_attempt_that_has_failed_on_temporal(source, commands):
+    await source.start_workflow("Order", id="order", task_queue="orders")
+    await run_task(source, "orders", schedule_activity("orders"), identity="")
+    await eventually(lambda: has_workflows(source))
+    await commands.run("import finish")
+    token = (await take_activity(source, "orders")).task_token
+    await source.get_async_activity_handle(task_token=token).fail(RuntimeError("charged, but the answer was lost"))
+    (problem,) = (await commands.run("import verify", code=1))["problems"]
+    assert "a worker has run its activity" in problem["reason"]
+
+
+async def a_waiting_backfill_is_not_taken_for_a_skipped_time(source, commands):
+    schedule = await create_schedule(source, "one", Overlap.BUFFER_ONE, timedelta(seconds=10))
+    await schedule.backfill(
+        sdk.ScheduleBackfill(datetime(2020, 1, 1, tzinfo=UTC), datetime(2020, 1, 1, 0, 0, 5, tzinfo=UTC))
+    )
+    await asyncio.sleep(12)
+    (problem,) = (await commands.run("import check", code=1))["problems"]
+    assert problem["id"] == "one" and "backfilled" in problem["reason"]
+
+
+async def an_update_during_the_pause_loses_no_time(source, commands):
+    await run_activity(source, schedule_activity("orders"))
+    action, every = sdk.ScheduleActionStartWorkflow("Job", id="job", task_queue="jobs"), timedelta(seconds=2)
+    spec, policy = (
+        sdk.ScheduleSpec(intervals=[sdk.ScheduleIntervalSpec(every)]),
+        sdk.SchedulePolicy(overlap=Overlap.ALLOW_ALL),
+    )
+    schedule = await source.create_schedule("job", sdk.Schedule(action, spec, policy))
+
+    async def starts():
+        return sorted([run.id async for run in source.list_workflows("WorkflowType = 'Job'")])
+
+    await eventually(starts)
+    await waits_for_the_worker(commands)
+    assert (await schedule.describe()).schedule.state.paused
+    await asyncio.sleep(5)
+    await schedule.update(lambda it: sdk.ScheduleUpdate(it.description.schedule))
+    await commands.run("import undo", "--yes")
+    resumed = datetime.now(UTC)
+
+    async def has_every_time():
+        times = [datetime.fromisoformat(name.removeprefix("job-")) for name in await starts()]
+        return times[-1] > resumed and {later - earlier for earlier, later in itertools.pairwise(times)} == {every}
+
+    await eventually(has_every_time, 60)
+
+
+def test_an_import_neither_doubles_nor_loses_activities_or_times(tmp_path):
     cases = [
         a_busy_worker_is_not_taken_for_stopped,
         a_worker_may_be_busy_with_an_attempt_that_has_timed_out,
@@ -114,6 +162,9 @@ def test_an_import_neither_doubles_nor_fails_activities(tmp_path):
         a_stopped_workflow_worker_does_not_vouch_for_its_process,
         no_activity_times_out_in_the_wait_without_consent,
         a_last_attempt_moves_before_it_times_out,
+        verify_finds_an_attempt_that_has_failed_on_temporal,
+        a_waiting_backfill_is_not_taken_for_a_skipped_time,
+        an_update_during_the_pause_loses_no_time,
     ]
     of_old = [an_old_source_hides_no_busy_worker]
     with (

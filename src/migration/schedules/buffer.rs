@@ -51,6 +51,11 @@ async fn difference(server: &Server, id: &str, schedule: &Schedule) -> Result<Op
     if schedule.hides_buffer(server) && scheduler::may_have_other_actions(server, id, &info, policy).await? {
         return Ok(Some("actions may wait that were triggered, backfilled or due before it was last changed".into()));
     }
+    // A backfill or a trigger may hold the only place, so that the times since then were skipped.
+    let last_time = info.recent_actions.last().map_or(0, |action| time_of(action.schedule_time));
+    if schedule.buffers_one() && info.buffer_size > 0 && scheduler::was_given_actions(server, id, last_time).await? {
+        return Ok(Some("its waiting action may have been triggered or backfilled".into()));
+    }
     if let Some((after, until)) = passed_over(schedule) {
         if !times(server, id, after, until).await?.is_empty() {
             return Ok(Some("an action has overtaken times of an interrupted `finish`".into()));

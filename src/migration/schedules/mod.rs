@@ -106,6 +106,15 @@ impl Schedule {
         self.described.info.clone().unwrap_or_default()
     }
 
+    /// Like [`Self::info`], but without an update during a migration's pause, after which the pause's times are still due.
+    fn info_as_paused(&self) -> ScheduleInfo {
+        let info = self.info();
+        match self.pause.filter(|pause| time_of(info.update_time) > pause.time) {
+            Some(pause) => ScheduleInfo { update_time: Some(timestamp(pause.taken_until)), ..info },
+            None => info,
+        }
+    }
+
     /// Returns the task queue of the workflows that the schedule starts.
     pub fn task_queue(&self) -> &str {
         let action = self.described.schedule.as_ref().and_then(|schedule| schedule.action.as_ref()?.action.as_ref());
@@ -156,7 +165,7 @@ impl Schedule {
 
     /// Returns the description for an import. A target that sees a buffer goes on after the last action, not after `taken_until`.
     pub fn for_import(&self) -> DescribeScheduleResponse {
-        let mut described = self.described.clone();
+        let mut described = DescribeScheduleResponse { info: Some(self.info_as_paused()), ..self.described.clone() };
         if self.pause.is_some() && self.buffers_one() {
             described.info.get_or_insert_default().buffer_size = 0;
         }

@@ -41,7 +41,7 @@ async fn resume(server: &Server, id: &str) -> Result<(), Failed> {
         false => pause.taken_until,
     };
     // The pause may be older than a schedule that an export has created.
-    let info = ScheduleInfo { buffer_size: 0, create_time: None, ..schedule.info() };
+    let info = ScheduleInfo { buffer_size: 0, create_time: None, ..schedule.info_as_paused() };
     let after = super::remains_after(server, id, &schedule, info, taken_until).await?;
     let (state, mut until) = (schedule.state(), now());
     if schedule.jitter() > 0 && time_of(schedule.info().create_time) > pause.time {

@@ -77,7 +77,8 @@ pub(super) async fn unfinished(migration: &Migration) -> anyhow::Result<state::N
     match standing(migration).await? {
         Standing::Copying(namespace) => Ok(*namespace),
         Standing::NotBegun => {
-            bail!("{} has no import of the namespace {:?}", migration.target, migration.target.namespace)
+            let (target, hint) = (&migration.target, "if its copy was deleted, `undo --force` resumes the source");
+            bail!("{target} has no import of the namespace {:?}; {hint}", target.namespace)
         }
         Standing::Finished(_) => bail!("{}", finished(migration)),
     }
