@@ -44,7 +44,9 @@ impl Health<'_> {
     fn set_failure(&mut self, failure: Option<&ArchiveError>) {
         metrics::counter!("everstep_archive_failures_total").increment(failure.is_some().into());
         match (failure, self.is_failing) {
-            (Some(error), false) => tracing::error!(shard = self.shard, %error, "cannot archive closed workflows"),
+            (Some(error), false) => {
+                tracing::error!(shard = self.shard, error = one_line(error), "cannot archive closed workflows")
+            }
             (None, true) => tracing::info!(shard = self.shard, "closed workflows are archived again"),
             (Some(_), true) | (None, false) => {}
         }

@@ -63,13 +63,13 @@ async def survive_a_kill(shop, bucket, numbers, when, extension):
     with uploads_held(bucket):
         histories = await shop.place(numbers)
         setattr(bucket, when, kill)
+
+    async def is_healthy_again():
+        return killed and '"problems": []' in run(f"everstep cluster status --json --address {shop.peer}", code=None)
+
+    await eventually(is_healthy_again)
+    assert killed[0]
     await shop.await_retention()
-    assert killed and killed[0]
-
-    async def is_healthy():
-        return '"problems": []' in run(f"everstep cluster status --json --address {shop.peer}", code=None)
-
-    await eventually(is_healthy)
     return histories
 
 
