@@ -164,13 +164,13 @@ impl Client {
                 Err(status) if optional && status.code() == tonic::Code::FailedPrecondition => return Ok(()),
                 response => response.map_err(refusal)?.into_inner(),
             };
-            let Backlog { runs, oldest, .. } = response.backlog.unwrap_or_default();
+            let Backlog { runs, oldest, is_partial } = response.backlog.unwrap_or_default();
             if response.cursor.is_none() {
                 return Ok(());
             } else if (runs, oldest) != before {
                 (before, progress) = ((runs, oldest), Instant::now());
             }
-            let waiting = counted(runs, "closed run");
+            let waiting = format!("{}{}", if is_partial { "at least " } else { "" }, counted(runs, "closed run"));
             ensure!(
                 progress.elapsed() < FLUSH_PATIENCE,
                 "{waiting} cannot be archived; `everstep cluster status` says why"

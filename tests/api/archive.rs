@@ -335,8 +335,8 @@ async fn an_erasure_leaves_nothing_of_its_workflow_and_all_of_the_others() {
     };
     let problems = it.service.clone().erase_from_archive(request).await.expect("it is searched").into_inner().problems;
     assert!(problems.concat().contains(".runs#1"), "its writer may still be there: {problems:?}");
-    let part = std::fs::File::open(format!("{}#1", file.display())).expect("it has stayed");
-    part.set_modified(std::time::SystemTime::now() - Duration::from_secs(3600)).expect("it ages");
+    let part = fs_err::File::open(format!("{}#1", file.display())).expect("it has stayed");
+    part.file().set_modified(std::time::SystemTime::now() - Duration::from_secs(3600)).expect("it ages");
     assert!(it.has_text("zqxjv") && it.has_text("ZQXJV"));
     it.close("zqxjv").await;
 

@@ -34,6 +34,33 @@ const EARLY_CLOSE_WAIT: Duration = Duration::from_secs(1);
 /// workflow task.
 const SHOWING_CLIENTS: [&str; 2] = ["temporal-cli", "temporal-ui"];
 
+fn forward_request(
+    frontend: &Frontend,
+    call: &Call<GetWorkflowExecutionHistoryRequest>,
+    namespace: &Namespace,
+) -> Result<Request, ApiError> {
+    let message = &call.message;
+    let execution = validate::execution(message.execution.as_ref(), &frontend.settings(namespace).limits)?;
+    // Only the web UI sets this extension, to begin at a given event. The UI also needs decoded events, never raw
+    // batches.
+    let from_event: Option<&FromEvent> = call.extensions.get();
+    let mut request = Request {
+        workflow_id: execution.workflow_id.clone(),
+        run_id: execution.run_id.clone(),
+        page_size: page_size(frontend, namespace, message.maximum_page_size),
+        close_event_only: message.history_event_filter_type() == HistoryEventFilterType::CloseEvent,
+        follows_next_run: call.follows_next_run,
+        wait: message.wait_new_event,
+        transient: !SHOWING_CLIENTS.contains(&call.client_name.as_str()),
+        raw: frontend.settings(namespace).features.raw_history && from_event.is_none(),
+        token: open_token(frontend, TokenKind::HistoryPage, &namespace.id, &message.next_page_token)?,
+    };
+    if let (None, Some(&FromEvent(event_id))) = (&request.token, from_event) {
+        request.token = Some(Token { run_id: request.run_id.clone(), event_id });
+    }
+    Ok(request)
+}
+
 pub async fn get(
     frontend: &Frontend,
     call: Call<GetWorkflowExecutionHistoryRequest>,
@@ -46,29 +73,12 @@ pub async fn get(
         // A client that awaits a result would give up if the run has not been imported yet.
         namespace = Box::pin(gate::await_import(frontend, &call, namespace)).await?;
     }
-    let message = &call.message;
-    let execution = validate::execution(message.execution.as_ref(), &frontend.settings(&namespace).limits)?;
-    // Only the web UI sets this extension, to begin at a given event. The UI also needs decoded events, never raw
-    // batches.
-    let from_event: Option<&FromEvent> = call.extensions.get();
-    let mut request = Request {
-        workflow_id: execution.workflow_id.clone(),
-        run_id: execution.run_id.clone(),
-        page_size: page_size(frontend, &namespace, message.maximum_page_size),
-        close_event_only: message.history_event_filter_type() == HistoryEventFilterType::CloseEvent,
-        follows_next_run: call.follows_next_run,
-        wait: message.wait_new_event,
-        transient: !SHOWING_CLIENTS.contains(&call.client_name.as_str()),
-        raw: frontend.settings(&namespace).features.raw_history && from_event.is_none(),
-        token: open_token(frontend, TokenKind::HistoryPage, &namespace.id, &message.next_page_token)?,
-    };
-    if let (None, Some(&FromEvent(event_id))) = (&request.token, from_event) {
-        request.token = Some(Token { run_id: request.run_id.clone(), event_id });
-    }
+    let (message, mut request) = (&call.message, forward_request(frontend, &call, &namespace)?);
+    let workflow_id = request.workflow_id.clone();
     let timeout = frontend.settings(&namespace).frontend.history_poll_timeout;
     let end = Instant::now() + call.remaining().map_or(timeout, |left| left.saturating_sub(TIME_BUFFER).min(timeout));
     let mut _waiting = request.wait.then(|| frontend.quotas.enter(&namespace, LongPoll::History)).transpose()?;
-    let target = Target::Workflow { namespace_id: &namespace.id, workflow_id: &execution.workflow_id };
+    let target = Target::Workflow { namespace_id: &namespace.id, workflow_id: &workflow_id };
     let read = |request: &Request| GetHistory {
         namespace_id: namespace.id.clone(),
         request: Some(request.clone()),
