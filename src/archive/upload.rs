@@ -45,7 +45,7 @@ impl Health<'_> {
         metrics::counter!("everstep_archive_failures_total").increment(failure.is_some().into());
         match (failure, self.is_failing) {
             (Some(error), false) => {
-                tracing::error!(shard = self.shard, error = one_line(error), "cannot archive closed workflows")
+                tracing::error!(shard = self.shard, error = one_line(error), "cannot archive closed workflows");
             }
             (None, true) => tracing::info!(shard = self.shard, "closed workflows are archived again"),
             (Some(_), true) | (None, false) => {}
