@@ -7,10 +7,13 @@ use chrono::TimeDelta;
 use everstep_base::{blocking, boxed};
 use everstep_cluster::{Consistency, FetchError, Target};
 use everstep_reads::requests::{CountStubs, GetRun};
-use statemachine::archive::{op, start_of, to_op, EraseFromArchiveRequest, EraseFromArchiveResponse, FileId, Remove};
+use statemachine::archive::{
+    op, settings, start_of, to_op, EraseFromArchiveRequest, EraseFromArchiveResponse, FileId, Remove,
+};
 use statemachine::reject::code;
 use statemachine::state::Namespace;
 use statemachine::time::nanos_of_timestamp;
+use statemachine::Reject;
 use tokio::time::{sleep, Instant};
 
 use crate::folders::Folders;
@@ -81,6 +84,10 @@ impl Archive {
             response.archived.insert(id.clone(), self.count_stubs(count).await?.runs);
             let target = Target::Workflow { namespace_id: &namespace.id, workflow_id: id };
             match self.router.fetch(target, read, Consistency::Linearizable, Instant::now() + CALL_TIMEOUT).await {
+                Ok(_) if !namespace.config.as_ref().is_some_and(settings::is_enabled) => {
+                    let why = "and would archive it once archival is enabled again: delete it there, or enable archival first";
+                    return Err(Reject::failed_precondition(format!("the cluster still has {id:?}, {why}")).into());
+                }
                 Ok(_) => response.in_cluster.push(id.clone()),
                 Err(FetchError::Reject(reject)) if reject.code() == code::NOT_FOUND => {}
                 Err(error) => return Err(error.into()),

@@ -408,3 +408,17 @@ async fn a_repair_completes_an_erasure_that_has_only_recorded_its_run() {
     assert_eq!(it.problems(true).await, "");
     assert_eq!((refusal(it.history("zqxjv", "").await).0, it.has_text("ZQXJV")), (Code::NotFound, false));
 }
+
+#[tokio::test]
+async fn an_erasure_is_refused_while_a_run_could_be_archived_later() {
+    let it = Archived::enabled().await;
+    it.set((Disabled, Disabled), "").await.expect("it is disabled");
+    it.close("a").await;
+    let request = EraseFromArchiveRequest {
+        namespace: "default".into(),
+        workflow_ids: vec!["a".into()],
+        dry_run: true,
+        ..Default::default()
+    };
+    assert!(refusal(it.service.clone().erase_from_archive(request).await).1.contains("enable archival first"));
+}
