@@ -38,8 +38,11 @@ impl Archive {
         request: EraseFromArchiveRequest,
     ) -> Result<EraseFromArchiveResponse, ArchiveError> {
         let folders = self.folders(namespace)?;
-        if request.dry_run {
-            return self.count_erasable(namespace, &request).await;
+        if request.cursor.is_none() || request.dry_run {
+            let planned = self.plan_erasure(namespace, &request).await?;
+            if request.dry_run {
+                return Ok(planned);
+            }
         }
         let cursor = self.after_uploads(namespace, request.cursor.clone()).await?;
         let closed_until = cursor.closed_until;
@@ -67,10 +70,12 @@ impl Archive {
             }
             response.files += 1;
         }
+        response.given_up = walk.given_up.iter().map(|file| folders.path(&folders.runs(file.id))).collect();
         Ok(EraseFromArchiveResponse { cursor: walk.into_cursor(), ..response })
     }
 
-    async fn count_erasable(
+    /// Counts the archived runs. Fails if the cluster has a run that the erasure would miss.
+    async fn plan_erasure(
         &self,
         namespace: &Namespace,
         request: &EraseFromArchiveRequest,

@@ -1,8 +1,9 @@
-//! Ops for all data shards: whether a namespace archives, and that its waiting runs are due.
+//! Ops for all data shards: whether a namespace archives, that its waiting runs are due, and sweeps over its rows.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use bytes::Bytes;
 use everstep_base::boxed;
 use everstep_cluster::{Committed, Consistency, RouteError, Target};
 use everstep_reads::requests::CountWaiting;
@@ -15,6 +16,8 @@ use tokio::time::{sleep, Instant};
 use crate::{Archive, ArchiveError, CALL_TIMEOUT, STEP_TIME};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// Delay between the ops of a sweep, so that client requests are not held up.
+const PAGE_DELAY: Duration = Duration::from_millis(20);
 
 /// Returns the answer of a committed op on an archive. One that has no pages is done.
 pub(crate) fn page_of(committed: Committed) -> Result<SweepAnswer, Reject> {
@@ -50,6 +53,37 @@ impl Archive {
             }
         }
         Ok(time)
+    }
+
+    /// Proposes the pages of an op on all shards, from the cursor on. Returns the number of changed runs, or `None` if the
+    /// time has ended first.
+    pub(crate) async fn sweep(
+        &self,
+        namespace: &Namespace,
+        page_from: impl Fn(Bytes) -> op::Kind,
+        cursor: &mut Cursor,
+        end: Instant,
+    ) -> Result<Option<u64>, ArchiveError> {
+        let is_left = |cursor: &Cursor, shard: &u32| cursor.shards.get(shard).is_none_or(|from| !from.is_empty());
+        let mut changed = 0;
+        while let Some(shard) = self.router.directory.data_shards().into_iter().find(|shard| is_left(cursor, shard)) {
+            if Instant::now() >= end {
+                return Ok(None);
+            }
+            let op = to_op(&namespace.id, page_from(cursor.shards.get(&shard).cloned().unwrap_or_default()));
+            match self.router.propose(Target::Shard(shard), op, Instant::now() + CALL_TIMEOUT).await {
+                Err(RouteError::Split) => {}
+                committed => {
+                    let page = page_of(committed?)?;
+                    changed += u64::from(page.changed);
+                    cursor.shards.insert(shard, page.next);
+                }
+            }
+            if is_left(cursor, &shard) {
+                sleep(PAGE_DELAY).await;
+            }
+        }
+        Ok(Some(changed))
     }
 
     pub(crate) async fn backlog(&self, namespace: &Namespace, closed_until: i64) -> Result<Backlog, ArchiveError> {

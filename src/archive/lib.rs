@@ -17,6 +17,7 @@ mod folders;
 mod gather;
 mod index;
 mod list;
+mod lost;
 mod open;
 mod prune;
 mod record;

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use crate::folders::given_up;
 use crate::open::note_damage;
-use crate::runs_file::{info, Head};
+use crate::runs_file::{info, is_among, Head};
 use crate::{Archive, ArchiveError, CALL_TIMEOUT, STEP_TIME};
 
 impl Archive {
@@ -42,6 +42,11 @@ impl Archive {
             files
                 .retain(|file| only.as_ref().zip(file.id).is_none_or(|(only, id)| only.contains(&(id.day, id.number))));
             files.sort_by_key(|file| std::cmp::Reverse(file.last_close_time));
+            // A file that was put back from a copy may have runs that were erased since.
+            let erased = match files.first().and_then(|file| file.id) {
+                Some(id) => folders.erased(id.day).await?,
+                None => BTreeSet::new(),
+            };
             for File { id, last_close_time, digest, .. } in files {
                 if page.is_complete_above(last_close_time)
                     || Instant::now() >= end && page.may_end_above(last_close_time)
@@ -53,11 +58,12 @@ impl Archive {
                     true => Ok(head),
                     false => Err(folders.damaged(&folders.runs(id), "it has other runs than the cluster has written")),
                 });
-                if head.is_err() && folders.erased(id.day).await?.contains(&given_up(id)) {
+                if head.is_err() && erased.contains(&given_up(id)) {
                     continue;
                 }
                 let entries = head.inspect_err(note_damage)?.contents.entries;
-                blocking::in_place(|| entries.iter().rev().filter_map(info).for_each(|run| page.add(run)));
+                let kept = entries.iter().rev().filter(|entry| !is_among(entry, &erased));
+                blocking::in_place(|| kept.filter_map(info).for_each(|run| page.add(run)));
             }
         }
         Ok(page.finish(None))

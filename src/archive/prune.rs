@@ -1,17 +1,13 @@
 //! Deletes an archive's oldest days: first the shards' stubs, so that none names a missing file, and then the objects.
 
 use everstep_base::{boxed, clock};
-use everstep_cluster::{RouteError, Target};
-use statemachine::archive::{day_of, op, start_of, to_op, Cursor, PruneArchiveRequest, PruneArchiveResponse, Remove};
+use statemachine::archive::{day_of, op, start_of, PruneArchiveRequest, PruneArchiveResponse, Remove};
 use statemachine::state::Namespace;
 use statemachine::Reject;
-use tokio::time::{sleep, Instant};
+use tokio::time::Instant;
 
 use crate::walk::stored_days;
-use crate::{flush, Archive, ArchiveError, CALL_TIMEOUT, STEP_TIME};
-
-/// Delay between ops, so that client requests are not held up.
-const PAGE_DELAY: std::time::Duration = std::time::Duration::from_millis(20);
+use crate::{Archive, ArchiveError, STEP_TIME};
 
 impl Archive {
     #[boxed]
@@ -29,7 +25,9 @@ impl Archive {
         }
         let mut cursor = self.after_uploads(namespace, request.cursor).await?;
         let (end, mut response) = (Instant::now() + STEP_TIME, PruneArchiveResponse::default());
-        if !self.remove_rows(namespace, request.before_day, &mut cursor, end).await? {
+        let closed_until = start_of(request.before_day) - 1;
+        let page = |from| op::Kind::Remove(Remove { closed_until, from, ..Default::default() });
+        if self.sweep(namespace, page, &mut cursor, end).await?.is_none() {
             return Ok(PruneArchiveResponse { cursor: Some(cursor), ..response });
         }
         for folder in stored_days(&folders).await?.range(..request.before_day).flat_map(|day| folders.of_day(*day)) {
@@ -65,30 +63,5 @@ impl Archive {
             response.runs += files.iter().map(|file| u64::from(file.runs)).sum::<u64>();
         }
         Ok(response)
-    }
-
-    /// Returns whether all shards are done.
-    async fn remove_rows(
-        &self,
-        namespace: &Namespace,
-        before_day: u32,
-        cursor: &mut Cursor,
-        end: Instant,
-    ) -> Result<bool, ArchiveError> {
-        let is_left = |cursor: &Cursor, shard: &u32| cursor.shards.get(shard).is_none_or(|from| !from.is_empty());
-        while let Some(shard) = self.router.directory.data_shards().into_iter().find(|shard| is_left(cursor, shard)) {
-            if Instant::now() >= end {
-                return Ok(false);
-            }
-            let from = cursor.shards.get(&shard).cloned().unwrap_or_default();
-            let page = Remove { closed_until: start_of(before_day) - 1, from, ..Default::default() };
-            let op = to_op(&namespace.id, op::Kind::Remove(page));
-            match self.router.propose(Target::Shard(shard), op, Instant::now() + CALL_TIMEOUT).await {
-                Err(RouteError::Split) => {}
-                committed => drop(cursor.shards.insert(shard, flush::page_of(committed?)?.next)),
-            }
-            sleep(PAGE_DELAY).await;
-        }
-        Ok(true)
     }
 }

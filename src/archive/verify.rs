@@ -9,7 +9,7 @@ use statemachine::state::Namespace;
 use crate::folders::{given_up, Folders};
 use crate::runs_file::{again_if_damaged, digest, info, is_among, Head};
 use crate::walk::{Found, Walk};
-use crate::{Archive, ArchiveError};
+use crate::{lost, Archive, ArchiveError};
 
 /// Records are read together until they have this size.
 const PART_BYTES: u64 = 8 << 20;
@@ -29,43 +29,21 @@ impl Archive {
         let mut walk = Walk::new(self, &folders, request.cursor.clone().unwrap_or_default(), request.first_day).await?;
         let mut response = VerifyArchiveResponse::default();
         while let Some(found) = walk.next().await? {
-            let checked = async {
-                if let Some(is_deleted) = drop_index(&folders, &found, &request).await? {
-                    response.repaired += u64::from(is_deleted);
-                    return Ok(0);
-                }
-                if walk.erased.contains(&given_up(found.id)) {
-                    let record =
-                        folders.path(&format!("{}/{}", folders.erased_folder(found.id.day), given_up(found.id)));
-                    let why = format!("it was given up, so erasures have skipped it; repeat them, and delete {record}");
-                    return Err(folders.damaged(&folders.runs(found.id), &why));
-                }
-                let head = again_if_damaged(|| check_runs(&folders, &found)).await?;
-                match check_rest(&folders, &found, &head, &walk.erased).await {
-                    Err(ArchiveError::Damaged(_)) if request.repair => {
-                        let runs = head.contents.entries.iter().filter_map(info).filter_map(|run| run.execution);
-                        let erased = runs
-                            .filter(|run| walk.erased.contains(&run.run_id))
-                            .map(|run| (run.run_id, run.workflow_id));
-                        self.erase_runs(&folders, found.id, &erased.collect()).await?;
-                        response.repaired += 1;
-                    }
-                    checked => checked?,
-                }
-                let is_known = found.row.is_some();
-                Ok::<_, ArchiveError>(
-                    head.contents
-                        .entries
-                        .iter()
-                        .filter(|entry| is_known && !entry.info.is_empty() && !is_among(entry, &walk.erased))
-                        .count() as u64,
-                )
+            let checked = match request.give_up.contains(&folders.path(&folders.runs(found.id))) {
+                true => self.give_up(&folders, &found, &mut response).await,
+                false => self.check_file(&folders, &found, &walk.erased, request.repair, &mut response).await,
             };
-            match checked.await {
-                Ok(runs) => response.runs += runs,
-                Err(error) => response.problems.push(error.into_problem()?),
+            if let Err(error) = checked {
+                response.problems.push(error.into_problem()?);
             }
             response.files += 1;
+        }
+        // A restore can bring back stubs that name a file which was given up later.
+        for row in walk.given_up.iter().filter_map(|file| file.row.as_ref()).filter(|_| request.repair) {
+            match self.requeue(&folders, row).await {
+                Ok(runs) => response.requeued += runs,
+                Err(error) => response.problems.push(error.into_problem()?),
+            }
         }
         response.problems.extend(walk.strays.iter().map(|name| format!("{name} is no index of this archive")));
         response.cursor = walk.into_cursor();
@@ -74,32 +52,82 @@ impl Archive {
         }
         Ok(response)
     }
+
+    async fn check_file(
+        &self,
+        folders: &Folders<'_>,
+        found: &Found,
+        erased: &BTreeSet<String>,
+        repair: bool,
+        response: &mut VerifyArchiveResponse,
+    ) -> Result<(), ArchiveError> {
+        if found.is_lone_index(folders).await? {
+            response.repaired += u64::from(check_lone_index(folders, found, repair).await?);
+            return Ok(());
+        }
+        if erased.contains(&given_up(found.id)) {
+            let record = folders.path(&format!("{}/{}", folders.erased_folder(found.id.day), given_up(found.id)));
+            let why = format!("it was given up, so erasures have skipped it; repeat them, and delete {record}");
+            return Err(folders.damaged(&folders.runs(found.id), &why));
+        }
+        let head = match (again_if_damaged(|| check_runs(folders, found)).await, &found.row) {
+            (Err(ArchiveError::Damaged(problem)), Some(row)) => {
+                let advice = if repair {
+                    response.requeued += self.requeue(folders, row).await?;
+                    "put a copy back, or see `--give-up`"
+                } else {
+                    "`--repair` saves the runs that the cluster still has"
+                };
+                return Err(ArchiveError::Damaged(format!("{problem} ({}); {advice}", lost::describe(row))));
+            }
+            (checked, _) => checked?,
+        };
+        let entries = || head.contents.entries.iter();
+        match check_rest(folders, found, &head, erased).await {
+            Err(ArchiveError::Damaged(_)) if repair => {
+                let runs = entries().filter_map(info).filter_map(|run| run.execution);
+                let runs = runs.filter(|run| erased.contains(&run.run_id)).map(|run| (run.run_id, run.workflow_id));
+                self.erase_runs(folders, found.id, &runs.collect()).await?;
+                response.repaired += 1;
+            }
+            checked => checked?,
+        }
+        if found.row.is_some() {
+            response.runs +=
+                entries().filter(|entry| !entry.info.is_empty() && !is_among(entry, erased)).count() as u64;
+        }
+        Ok(())
+    }
+
+    async fn give_up(
+        &self,
+        folders: &Folders<'_>,
+        found: &Found,
+        response: &mut VerifyArchiveResponse,
+    ) -> Result<(), ArchiveError> {
+        if folders.has_runs(found.id).await? {
+            let path = folders.path(&folders.runs(found.id));
+            return Err(ArchiveError::Damaged(format!(
+                "{path} is not missing, so it is not given up; move it away first"
+            )));
+        }
+        if let Some(row) = &found.row {
+            response.requeued += self.requeue(folders, row).await?;
+        }
+        lost::give_up(folders, found.id).await?;
+        response.repaired += 1;
+        Ok(())
+    }
 }
 
-/// Deletes the index of a file whose runs are missing, if the request allows that. Returns whether it has, or `None` for a file
-/// that must have its runs.
-async fn drop_index(
-    folders: &Folders<'_>,
-    found: &Found,
-    request: &VerifyArchiveRequest,
-) -> Result<Option<bool>, ArchiveError> {
-    let (runs, index) = (folders.runs(found.id), folders.index(found.id));
-    let is_given_up = request.give_up.contains(&folders.path(&runs));
-    if is_given_up && folders.has_runs(found.id).await? {
-        let path = folders.path(&runs);
-        return Err(ArchiveError::Damaged(format!("{path} is not missing, so it is not given up; move it away first")));
-    } else if !is_given_up && !found.is_lone_index(folders).await? {
-        return Ok(None);
-    } else if !is_given_up && folders.storage.read_plain(&index).await?.is_none() {
-        return Ok(Some(false));
-    } else if !is_given_up && !request.repair {
-        return Err(folders.damaged(&index, "it is the index of no file; `--repair` deletes it"));
+/// Reports or deletes an index without a file of runs. Returns whether it was deleted.
+async fn check_lone_index(folders: &Folders<'_>, found: &Found, repair: bool) -> Result<bool, ArchiveError> {
+    let index = folders.index(found.id);
+    match folders.storage.read_plain(&index).await? {
+        None => Ok(false),
+        Some(_) if repair => Ok(folders.storage.delete(&index).await.map(|()| true)?),
+        Some(_) => Err(folders.damaged(&index, "it is the index of no file; `--repair` deletes it")),
     }
-    folders.storage.delete(&index).await?;
-    if is_given_up {
-        folders.note_erased(found.id.day, &given_up(found.id)).await?;
-    }
-    Ok(Some(true))
 }
 
 /// Checks what cannot be repaired: the table of contents and the records.

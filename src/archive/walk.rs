@@ -43,6 +43,8 @@ pub(crate) struct Walk<'a> {
     pub(crate) erased: BTreeSet<String>,
     /// Parquet files that are no indexes, but that a query over the archive would read.
     pub(crate) strays: Vec<String>,
+    /// The missing files that the walk leaves out, because they were given up.
+    pub(crate) given_up: Vec<Found>,
 }
 
 impl<'a> Walk<'a> {
@@ -69,6 +71,7 @@ impl<'a> Walk<'a> {
             has_begun,
             erased,
             strays,
+            given_up: Vec::new(),
         })
     }
 
@@ -78,9 +81,11 @@ impl<'a> Walk<'a> {
         while !self.is_cut {
             if let Some((_, found)) = self.files.pop_first() {
                 self.cursor.last = Some(found.id);
-                return Ok(Some(found));
-            }
-            if !self.open_day().await? {
+                if found.bytes.is_some() || !self.erased.contains(&given_up(found.id)) {
+                    return Ok(Some(found));
+                }
+                self.given_up.push(found);
+            } else if !self.open_day().await? {
                 break;
             }
         }
@@ -120,7 +125,6 @@ impl<'a> Walk<'a> {
             }
         }
         self.files.retain(|number, _| resumed.is_none_or(|last| *number > last.number));
-        self.files.retain(|_, file| file.bytes.is_some() || !self.erased.contains(&given_up(file.id)));
         Ok(true)
     }
 

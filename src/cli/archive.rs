@@ -47,10 +47,12 @@ enum Command {
     Verify {
         #[command(flatten)]
         since: Since,
-        /// Write missing or changed Parquet files again, and complete interrupted erasures.
+        /// Write missing or changed Parquet files again, complete interrupted erasures, and upload again those runs of a
+        /// missing or damaged file that the cluster still has.
         #[arg(long)]
         repair: bool,
-        /// Give up the runs of a missing file, by the name that this command prints: lists and the index go on without them.
+        /// Give up a missing file, by the name that this command prints: lists and the index go on without those of its runs
+        /// that the cluster no longer has.
         #[arg(long, value_name = "FILE")]
         give_up: Vec<String>,
         #[command(flatten)]
@@ -184,10 +186,11 @@ impl Client {
     async fn verify(&mut self, since: &Since, repair: bool, give_up: Vec<String>) -> anyhow::Result<bool> {
         let (namespace, first_day) = (self.namespace.clone(), since.since.unwrap_or_default());
         let mut request = VerifyArchiveRequest { namespace, first_day, repair, give_up, cursor: None };
-        let (mut files, mut runs, mut repaired, mut problems) = (0, 0, 0, Vec::new());
-        let backlog = loop {
+        let (mut files, mut runs, mut repaired, mut requeued, mut problems) = (0, 0, 0, 0, Vec::new());
+        let mut backlog = loop {
             let response = self.service.verify_archive(request.clone()).await.map_err(refusal)?.into_inner();
             (files, runs, repaired) = (files + response.files, runs + response.runs, repaired + response.repaired);
+            requeued += response.requeued;
             problems.extend(response.problems);
             request.cursor = response.cursor.filter(|_| problems.len() < PROBLEMS_MAX);
             if request.cursor.is_none() {
@@ -210,7 +213,17 @@ impl Client {
             ),
         };
         text += &if repaired > 0 { format!("Repaired {}.\n", counted(repaired, "file")) } else { String::new() };
-        let json = json!({ "files": files, "runs": runs, "repaired": repaired, "problems": problems, "waiting": backlog.runs });
+        if requeued > 0 {
+            self.flush(false)
+                .await
+                .context("the runs of lost files stay in the cluster until they are uploaded again")?;
+            text += &format!("Uploaded {} of lost files again.\n", counted(requeued, "run"));
+            backlog = Backlog::default();
+        }
+        let json = json!({
+            "files": files, "runs": runs, "repaired": repaired, "uploaded_again": requeued, "problems": problems,
+            "waiting": backlog.runs,
+        });
         self.output.print(&(text + &backlog_text(&backlog)), &json)?;
         Ok(problems.is_empty())
     }
@@ -238,12 +251,13 @@ impl Client {
             since.text()
         ))?;
         request.dry_run = false;
-        let (mut files, mut erased, mut problems) = (0, BTreeMap::new(), Vec::new());
+        let (mut files, mut erased, mut problems, mut given_up) = (0, BTreeMap::new(), Vec::new(), Vec::new());
         loop {
             let response = self.service.erase_from_archive(request.clone()).await.map_err(refusal);
             let response = response.context("the erasure is not complete; run the command again")?.into_inner();
             files += response.files;
             erased.extend(response.erased);
+            given_up.extend(response.given_up);
             problems.extend(response.problems);
             request.cursor = response.cursor.filter(|_| problems.len() < PROBLEMS_MAX);
             if request.cursor.is_none() {
@@ -263,6 +277,7 @@ impl Client {
         text.extend(planned.in_cluster.iter().map(|id| {
             format!("The cluster still has {id:?}: `temporal workflow delete` removes it there, and ends it if it is running.\n")
         }));
+        text.extend(given_up.iter().map(|file| format!("{file} was given up: a copy of it may have such runs.\n")));
         if !problems.is_empty() {
             text += &format!(
                 "These files could not be searched or changed, and may still have such runs:\n{}",
@@ -270,7 +285,10 @@ impl Client {
             );
         }
         let runs = Vec::from_iter(erased.iter().map(|(run_id, id)| json!({ "workflow_id": id, "run_id": run_id })));
-        let json = json!({ "erased": runs, "not_found": not_found, "in_cluster": planned.in_cluster, "files": files, "problems": problems });
+        let json = json!({
+            "erased": runs, "not_found": not_found, "in_cluster": planned.in_cluster, "files": files, "problems": problems,
+            "given_up": given_up,
+        });
         self.output.print(&text, &json)?;
         if erased.is_empty() && problems.is_empty() {
             bail!("nothing was erased");

@@ -171,6 +171,13 @@ impl Archived {
         }
     }
 
+    /// Returns the problems.
+    async fn give_up(&self, file: &Path) -> String {
+        let give_up = vec![file.display().to_string()];
+        let request = VerifyArchiveRequest { namespace: "default".into(), give_up, ..Default::default() };
+        self.service.clone().verify_archive(request).await.expect("it is read").into_inner().problems.concat()
+    }
+
     /// Returns the number of erased runs.
     async fn erase(&self, id: &str) -> usize {
         let mut request = EraseFromArchiveRequest {
@@ -347,6 +354,7 @@ async fn an_erasure_leaves_nothing_of_its_workflow_and_all_of_the_others() {
     assert_eq!([it.list("").await.expect("a list"), it.problems(false).await], ["kept-2 kept-1", ""]);
 
     fs_err::write(&file, before).expect("an older version comes back");
+    assert_eq!(it.list("").await.expect("a list"), "kept-2 kept-1");
     assert!(it.problems(false).await.contains("still has a run that was erased"));
     assert_eq!(it.problems(true).await, "");
     assert!(!it.has_text("ZQXJV"));
@@ -362,22 +370,40 @@ async fn a_lost_file_can_be_given_up() {
     let file = files_below(&it.root(), "runs").remove(0);
     it.close("kept").await;
     it.expire().await;
-    let give_up = async || {
-        let request = VerifyArchiveRequest {
-            namespace: "default".into(),
-            give_up: vec![file.display().to_string()],
-            ..Default::default()
-        };
-        it.service.clone().verify_archive(request).await.expect("it is read").into_inner().problems.concat()
-    };
-    assert!(give_up().await.contains("is not missing"));
+    assert!(it.give_up(&file).await.contains("is not missing"));
     let away = it.directory.path().join("away");
     fs_err::rename(&file, &away).expect("it is lost");
     assert_eq!(refusal(it.list("").await).0, Code::DataLoss);
-    assert_eq!([give_up().await, it.problems(false).await, it.list("").await.expect("a list")], ["", "", "kept"]);
+    assert_eq!(
+        [it.give_up(&file).await, it.problems(false).await, it.list("").await.expect("a list")],
+        ["", "", "kept"]
+    );
     assert_eq!((it.erase("kept").await, it.has_text("lost")), (1, false));
     fs_err::rename(&away, &file).expect("it is found");
     assert!(it.problems(true).await.contains("erasures have skipped it"));
+}
+
+#[tokio::test]
+async fn the_runs_of_a_lost_file_are_uploaded_again_unless_they_were_erased() {
+    for repairs in [true, false] {
+        let it = Archived::enabled().await;
+        for id in ["first", "zqxjv", "last"] {
+            it.close(id).await;
+        }
+        let histories = async || [it.history("first", "").await.ok(), it.history("last", "").await.ok()];
+        let before = histories().await;
+        assert_eq!(it.erase("zqxjv").await, 1);
+        let file = files_below(&it.root(), "runs").remove(0);
+        fs_err::remove_file(&file).expect("it is lost");
+        if repairs {
+            assert!(it.problems(true).await.contains("is missing (runs: 3,"));
+            it.expire().await;
+        }
+        assert_eq!(it.give_up(&file).await, "");
+        it.expire().await;
+        assert_eq!((histories().await, it.has_text("zqxjv")), (before, false));
+        assert_eq!([it.list("").await.expect("a list"), it.problems(false).await], ["last first", ""]);
+    }
 }
 
 #[tokio::test]
@@ -414,11 +440,7 @@ async fn an_erasure_is_refused_while_a_run_could_be_archived_later() {
     let it = Archived::enabled().await;
     it.set((Disabled, Disabled), "").await.expect("it is disabled");
     it.close("a").await;
-    let request = EraseFromArchiveRequest {
-        namespace: "default".into(),
-        workflow_ids: vec!["a".into()],
-        dry_run: true,
-        ..Default::default()
-    };
+    let request =
+        EraseFromArchiveRequest { namespace: "default".into(), workflow_ids: vec!["a".into()], ..Default::default() };
     assert!(refusal(it.service.clone().erase_from_archive(request).await).1.contains("enable archival first"));
 }

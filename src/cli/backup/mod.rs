@@ -322,6 +322,9 @@ impl Restore {
         if self.spread {
             text += SPREAD;
         }
+        if let Some(archive) = config.archive.storage.as_ref().filter(|_| !self.frozen) {
+            eprintln!("warning: this cluster will add its workflows to the archive {archive}. For a rehearsal, remove [archive] first.");
+        }
         if let Err(error) = &restored.recorded {
             eprintln!("warning: the standbys of this cluster cannot be told of the restore, so promote none of them: {error:#}");
         }

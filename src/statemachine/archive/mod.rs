@@ -7,6 +7,7 @@
 //! Retention deletes no run that has a waiting row.
 
 pub mod remove;
+mod requeue;
 pub mod settings;
 pub mod waiting;
 
@@ -44,6 +45,7 @@ pub(crate) fn decide(ctx: &mut Context<'_, '_>, op: &Op) -> Decided<answer::Kind
     match op.kind.as_ref().ok_or_else(|| Reject::invalid_argument("unknown operation on an archive"))? {
         op::Kind::Settle(settle) => return waiting::settle(ctx, &op.namespace_id, settle),
         op::Kind::Remove(remove) => return remove::page(ctx, &op.namespace_id, remove),
+        op::Kind::Requeue(requeue) => return requeue::page(ctx, &op.namespace_id, requeue),
         op::Kind::Configure(wanted) => configure(ctx, &op.namespace_id, wanted)?,
         op::Kind::Flush(_) => ctx.txn.effect(Effect::ArchiveFlushed),
     }
@@ -63,19 +65,22 @@ fn configure(ctx: &mut Context<'_, '_>, namespace_id: &str, op: &Configure) -> D
     Ok(())
 }
 
+fn stub_key(run: &Run) -> StubKey<'_> {
+    StubKey { namespace_id: &run.row.namespace_id, workflow: tables::workflow_hash(&run.row.workflow_id), run: run.key }
+}
+
 /// Records that a client deletes a run. If it waits, it is not archived. If it is archived, it stays so.
 pub(crate) fn note_deletion(ctx: &mut Context<'_, '_>, run: &Run) -> Decided<()> {
     if !run.row.is_for_archive {
         return Ok(());
     }
-    let workflow = tables::workflow_hash(&run.row.workflow_id);
-    let (waits, archived) =
-        (waiting::key(run), StubKey { namespace_id: &run.row.namespace_id, workflow, run: run.key });
+    let (waits, archived) = (waiting::key(run), stub_key(run));
     if let Some(row) = waits.get(ctx.txn)? {
         // The row stays, because the leader may be uploading the run: an erasure waits until no row is left.
         waits.put(ctx.txn, &Waiting { is_deleted: true, retention_deadline: 0 });
         waiting::restore_deadline(ctx, waits, &row);
-    } else if let Some(stub) = archived.get(ctx.txn)? {
+    }
+    if let Some(stub) = archived.get(ctx.txn)? {
         archived.put(ctx.txn, &Stub { is_deleted: true, ..stub });
     }
     Ok(())

@@ -19,7 +19,7 @@ pub(super) fn page(ctx: &mut Context<'_, '_>, namespace_id: &str, op: &Remove) -
                 Table::ArchiveStub => tables::decode::<Stub>("stub", &value)?.close_time,
                 _ => tables::decode::<File>("archive file row", &value)?.last_close_time,
             };
-            if (op.closed_from..=op.closed_until).contains(&close_time) {
+            if close_time <= op.closed_until {
                 ctx.txn.delete(key);
             }
             Ok(())

@@ -8,7 +8,7 @@
 //! ```
 
 use super::script::{Script, Words};
-use crate::archive::{day_of, op, to_op, Configure, File, FileId, Remove, Settle, Settled, Stub};
+use crate::archive::{day_of, op, to_op, Configure, File, FileId, Remove, Requeue, Settle, Settled, Stub};
 use crate::op::op::Kind;
 use crate::tables::{self, WaitingKey};
 use crate::Kv;
@@ -26,8 +26,12 @@ pub fn settle(kv: &dyn Kv, first: WaitingKey, max: usize, file: Option<u64>) -> 
         stub: Some(Stub { close_time: key.close_time, file: file.unwrap_or_default(), ..Stub::default() }),
     };
     let runs = first.page(kv, max).expect("no fault").into_iter().map(settled).collect();
-    let file =
-        file.map(|number| File { id: Some(FileId { day: day_of(first.close_time), number }), ..File::default() });
+    let file = file.map(|number| File {
+        id: Some(FileId { day: day_of(first.close_time), number }),
+        first_close_time: first.close_time,
+        last_close_time: i64::MAX,
+        ..File::default()
+    });
     kind(&tables::id_text(&first.namespace), op::Kind::Settle(Settle { file, runs }))
 }
 
@@ -45,6 +49,10 @@ pub(super) fn step(script: &mut Script, verb: &str, words: &Words<'_>) -> bool {
             kind(&id, op::Kind::Configure(Configure { version, is_enabled: words.has("on") }))
         }
         "upload" => settle(kv, oldest().expect("a run waits"), 100, (!words.has("none")).then_some(7)),
+        "requeue" => {
+            let file = tables::archive_files(kv, &id, u32::MAX).expect("no fault").pop();
+            kind(&id, op::Kind::Requeue(Requeue { file, ..Requeue::default() }))
+        }
         "unarchive" => {
             let workflow_id = words.get("wf", "").into();
             kind(&id, op::Kind::Remove(Remove { closed_until: i64::MAX, workflow_id, ..Remove::default() }))

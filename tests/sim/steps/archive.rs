@@ -1,9 +1,9 @@
-//! Operators enable and disable archival, leaders report their uploads, and erasures remove stubs.
+//! Operators enable and disable archival, leaders report their uploads, files get lost, and erasures remove stubs.
 
 use proto::temporal::api::enums::v1::ArchivalState;
 use proto::temporal::api::namespace::v1::NamespaceConfig;
 use proto::temporal::api::workflowservice::v1::UpdateNamespaceRequest;
-use statemachine::archive::{op, settings, Flush, Remove, Root};
+use statemachine::archive::{op, settings, Flush, Remove, Requeue, Root};
 use statemachine::op::op::Kind;
 use statemachine::op::{answer, UpdateNamespace};
 use statemachine::tables::{self, Table, WaitingKey};
@@ -14,12 +14,16 @@ use crate::{sound, Checked, Random, World};
 
 pub fn any(world: &mut World, random: &mut Random) -> Checked {
     let (namespace, shard) = (world.namespace(random), world.data_shard(random));
-    let op = match random.below(10) {
+    let op = match random.below(11) {
         0..=2 => return switch(world, random, namespace.name),
         3 => kind(&namespace.id, op::Kind::Flush(Flush {})),
         4 => {
             let workflow_id = if random.percent(70) { world.workflow_id(random) } else { String::new() };
             kind(&namespace.id, op::Kind::Remove(Remove { closed_until: world.now, workflow_id, ..Remove::default() }))
+        }
+        5 => {
+            let files = sound(tables::archive_files(&world.shards[shard].kv, &namespace.id, u32::MAX))?;
+            kind(&namespace.id, op::Kind::Requeue(Requeue { file: random.pick(&files).cloned(), ..Requeue::default() }))
         }
         _ => {
             let kv = &world.shards[shard].kv;
