@@ -1,24 +1,15 @@
 //! What the pending activities of a Temporal source mean for the wait for its workers.
 //!
-//! A worker whose slots are all busy does not poll, so it looks as if it had stopped. Only an attempt that it has taken
-//! hints at it. Temporal also goes on timing activities out while `finish` waits.
+//! Temporal can give out their further attempts, and goes on timing them out while `finish` waits.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 
-use proto::temporal::api::enums::v1::{PendingActivityState as State, TimeoutType};
-use proto::temporal::api::failure::v1::failure::FailureInfo;
-use proto::temporal::api::failure::v1::Failure;
-use proto::temporal::api::history::v1::history_event::Attributes;
-use proto::temporal::api::history::v1::HistoryEvent;
+use proto::temporal::api::enums::v1::PendingActivityState as State;
 use proto::temporal::api::workflow::v1::PendingActivityInfo;
 use statemachine::state::Activity;
-use statemachine::time::{nanos_or_zero, MINUTE};
+use statemachine::time::nanos_or_zero;
 
-use super::runs::Described;
-use super::{now, time_of};
-
-/// How long a worker is expected to go on with an activity that the server has given up.
-const ABANDONED_TIME_MAX: i64 = 60 * MINUTE;
+use super::time_of;
 
 /// The present attempt of a pending activity.
 pub struct Attempt {
@@ -31,8 +22,6 @@ pub struct Attempt {
     started: i64,
     is_paused: bool,
     is_last: bool,
-    /// The previous attempt has timed out, so its worker may still be running it.
-    follows_timeout: bool,
     /// When the first of its timeouts passes.
     deadline: Option<i64>,
 }
@@ -49,13 +38,12 @@ impl Attempt {
             _ => earliest(after(started, to_close), after(started.max(time_of(info.last_heartbeat_time)), heartbeat)),
         };
         Self {
-            name: name(workflow_id, &info.activity_id),
+            name: format!("the activity {:?} of the workflow {workflow_id:?}", info.activity_id),
             queue: options.task_queue.unwrap_or_default().name,
             worker: info.last_worker_identity.clone(),
             started,
             is_paused: info.paused,
             is_last: (1..=info.attempt).contains(&info.maximum_attempts),
-            follows_timeout: is_timeout(info.last_failure.as_ref()),
             deadline: earliest(own, Some(time_of(info.expiration_time)).filter(|time| *time > 0)),
         }
     }
@@ -75,7 +63,6 @@ impl Attempt {
             started,
             is_paused: row.pause.is_some(),
             is_last: row.retry_policy.as_ref().is_some_and(|it| (1..=row.attempt).contains(&it.maximum_attempts)),
-            follows_timeout: is_timeout(row.last_failure.as_ref()),
             deadline: earliest(own, after(row.scheduled_time, row.schedule_to_close)),
         }
     }
@@ -89,21 +76,12 @@ fn started(info: &PendingActivityInfo) -> i64 {
     }
 }
 
-fn name(workflow_id: &str, activity_id: &str) -> String {
-    format!("the activity {activity_id:?} of the workflow {workflow_id:?}")
-}
-
 fn after(time: i64, timeout: i64) -> Option<i64> {
     (time > 0 && timeout > 0).then(|| time.saturating_add(timeout))
 }
 
 fn earliest<T: Ord>(one: Option<T>, other: Option<T>) -> Option<T> {
     one.into_iter().chain(other).min()
-}
-
-fn is_timeout(failure: Option<&Failure>) -> bool {
-    matches!(failure.and_then(|failure| failure.failure_info.as_ref()), Some(FailureInfo::TimeoutFailureInfo(info))
-        if matches!(info.timeout_type(), TimeoutType::StartToClose | TimeoutType::Heartbeat))
 }
 
 /// A summary of pending activities. It grows with the number of task queues and workers, not with that of activities.
@@ -116,79 +94,44 @@ pub struct Activities {
 
 #[derive(Debug, Default, Clone)]
 struct Queue {
-    /// The workers that may be running an attempt, each with the start of its latest one and that activity.
-    busy: BTreeMap<String, (i64, String)>,
-    /// An activity waits for a worker, or for its next attempt.
-    has_waiting: bool,
+    /// The workers that run an attempt, each with the start of its latest one.
+    busy: BTreeMap<String, i64>,
     /// The source can still give out an attempt, now or after a failure.
     has_attempts_left: bool,
 }
 
 impl Queue {
-    fn add_busy(&mut self, worker: String, attempt: (i64, String)) {
+    fn add_busy(&mut self, worker: String, started: i64) {
         let latest = self.busy.entry(worker).or_default();
-        *latest = attempt.max(std::mem::take(latest));
+        *latest = started.max(*latest);
     }
 }
 
 impl Activities {
     pub fn add(&mut self, attempt: Attempt) {
         let (queue, is_running) = (self.queues.entry(attempt.queue).or_default(), attempt.started > 0);
-        if is_running || attempt.follows_timeout {
-            queue.add_busy(attempt.worker, (attempt.started, attempt.name.clone()));
+        if is_running {
+            queue.add_busy(attempt.worker, attempt.started);
         }
         if !attempt.is_paused {
-            queue.has_waiting |= !is_running;
             queue.has_attempts_left |= !is_running || !attempt.is_last;
             let timeout = attempt.deadline.map(|deadline| (deadline, attempt.name));
             self.first_timeout = earliest(self.first_timeout.take(), timeout);
         }
     }
 
-    /// Adds the activities that have lately timed out for good, or whose run has closed, while a worker was running them.
-    pub fn add_abandoned(&mut self, run: &Described, history: &[HistoryEvent]) {
-        let since = now() - ABANDONED_TIME_MAX;
-        let attributes = |id: i64| history.get(usize::try_from(id - 1).ok()?)?.attributes.as_ref();
-        let scheduled = |id| match attributes(id)? {
-            Attributes::ActivityTaskScheduledEventAttributes(scheduled) => Some(scheduled),
-            _ => None,
-        };
-        let recent = history.iter().filter(|event| time_of(event.event_time) > since);
-        let mut abandoned = Vec::from_iter(recent.filter_map(|event| {
-            let Attributes::ActivityTaskTimedOutEventAttributes(end) = event.attributes.as_ref()? else { return None };
-            let Attributes::ActivityTaskStartedEventAttributes(start) = attributes(end.started_event_id)? else {
-                return None;
-            };
-            Some((scheduled(end.scheduled_event_id)?, &start.identity))
-        }));
-        if !run.is_open() && time_of(run.info.close_time) > since && !run.rest.pending_activities.is_empty() {
-            let all = history.iter().filter_map(|event| scheduled(event.event_id));
-            let by_id: HashMap<_, _> = all.map(|it| (&it.activity_id, it)).collect();
-            let running = run.rest.pending_activities.iter().filter(|it| started(it) > 0);
-            abandoned.extend(running.filter_map(|it| Some((*by_id.get(&it.activity_id)?, &it.last_worker_identity))));
-        }
-        for (activity, worker) in abandoned {
-            let queue = self.queues.entry(activity.task_queue.clone().unwrap_or_default().name).or_default();
-            queue.add_busy(worker.clone(), (0, name(&run.execution.workflow_id, &activity.activity_id)));
-        }
-    }
-
     pub fn merge(&mut self, other: Self) {
         for (name, other) in other.queues {
             let queue = self.queues.entry(name).or_default();
-            queue.has_waiting |= other.has_waiting;
             queue.has_attempts_left |= other.has_attempts_left;
-            other.busy.into_iter().for_each(|(worker, attempt)| queue.add_busy(worker, attempt));
+            other.busy.into_iter().for_each(|(worker, started)| queue.add_busy(worker, started));
         }
         self.first_timeout = earliest(self.first_timeout.take(), other.first_timeout);
     }
 
-    /// Returns the workers that would take a waiting activity if they are only busy, each with its task queue and the
-    /// activity that may keep it busy.
-    pub fn busy_workers(&self) -> impl Iterator<Item = (&str, &str, &str)> {
-        self.queues.iter().filter(|(_, queue)| queue.has_waiting).flat_map(|(name, queue)| {
-            queue.busy.iter().map(move |(worker, (_, activity))| (worker.as_str(), name.as_str(), activity.as_str()))
-        })
+    /// Returns the task queues on which the source can still give out an attempt.
+    pub fn open_queues(&self) -> BTreeSet<String> {
+        self.queues.iter().filter(|(_, queue)| queue.has_attempts_left).map(|(name, _)| name.clone()).collect()
     }
 
     /// Returns an activity that times out before a time.
@@ -199,14 +142,13 @@ impl Activities {
     /// Returns whether a worker has not polled since it took an attempt, and its task queue can never give out another.
     pub fn has_nothing_for(&self, queue: &str, worker: &str, last_poll: i64) -> bool {
         let attempt = self.queues.get(queue).filter(|it| !it.has_attempts_left).and_then(|it| it.busy.get(worker));
-        attempt.is_some_and(|(started, _)| *started >= last_poll)
+        attempt.is_some_and(|started| *started >= last_poll)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use proto::temporal::api::common::v1::RetryPolicy;
-    use proto::temporal::api::failure::v1::TimeoutFailureInfo;
 
     use super::*;
 
@@ -229,15 +171,9 @@ mod tests {
     }
 
     #[test]
-    fn a_worker_may_be_busy_with_an_attempt_that_runs_or_has_timed_out() {
-        let info = TimeoutFailureInfo { timeout_type: TimeoutType::StartToClose as i32, ..Default::default() };
-        let failure = Failure { failure_info: Some(FailureInfo::TimeoutFailureInfo(info)), ..Default::default() };
-        let retried = Activity { last_failure: Some(failure), ..waiting() };
-        let elsewhere = Activity { task_queue: "other".into(), ..waiting() };
+    fn a_queue_is_open_if_an_attempt_waits_or_can_follow() {
         let paused = Activity { pause: Some(Default::default()), ..waiting() };
-        let busy = |rows: &[&Activity]| summary(rows).busy_workers().count();
-        assert_eq!([busy(&[&running(), &waiting()]), busy(&[&retried])], [1, 1]);
-        assert_eq!([busy(&[&waiting()]), busy(&[&running(), &elsewhere, &paused])], [0, 0]);
+        assert_eq!([waiting(), running(), paused].map(|row| summary(&[&row]).open_queues().len()), [1, 1, 0]);
     }
 
     #[test]

@@ -17,6 +17,7 @@ mod decoded_payloads;
 mod dropped;
 mod endpoints;
 mod events;
+mod fence;
 pub mod files;
 mod limits;
 mod lists;
@@ -59,7 +60,7 @@ pub struct Concessions {
     pub overlap_schedules: bool,
     /// An import does not wait for the other workers of a process whose workflow worker has stopped.
     pub workers_stop_together: bool,
-    /// An import takes the workers of running activities for stopped, although they may only have no free slot.
+    /// An import takes activity workers that do not poll for stopped, where Temporal cannot close their task queues.
     pub busy_workers_stopped: bool,
     /// An import waits for workers although activities time out meanwhile.
     pub let_activities_time_out: bool,

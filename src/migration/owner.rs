@@ -3,6 +3,8 @@
 //! The source records its *successor*, a number that identifies one copy: an Everstep cluster in its seal, and Temporal in
 //! the namespace's data. Only that copy's `undo` reopens the source.
 
+use std::collections::BTreeSet;
+
 use anyhow::{ensure, Context};
 use proto::everstep::migration::v1::{op::Kind, Seal, Unseal};
 use proto::temporal::api::namespace::v1::UpdateNamespaceInfo;
@@ -10,7 +12,7 @@ use proto::temporal::api::workflowservice::v1::UpdateNamespaceRequest;
 use statemachine::state::migration::Stage;
 
 use super::server::{Failed, Server};
-use super::{schedules, Migration};
+use super::{fence, schedules, Migration};
 
 /// Prefix of the keys that migrations write into the data of Temporal's namespaces.
 pub const KEY_PREFIX: &str = "everstep-";
@@ -27,8 +29,18 @@ pub async fn successor(source: &Server) -> anyhow::Result<Option<i64>> {
 
 /// Returns the successor in the data of Temporal's namespace. It is empty once the namespace has been reopened.
 async fn mark(source: &Server) -> anyhow::Result<Option<String>> {
-    let info = source.describe_namespace().await?.and_then(|described| described.namespace_info);
-    Ok(info.and_then(|mut info| info.data.remove(SUCCESSOR_KEY)))
+    data(source, SUCCESSOR_KEY).await
+}
+
+async fn data(server: &Server, key: &str) -> anyhow::Result<Option<String>> {
+    let info = server.describe_namespace().await?.and_then(|described| described.namespace_info);
+    Ok(info.and_then(|mut info| info.data.remove(key)))
+}
+
+/// Reads a JSON array of names from a namespace's data.
+pub async fn names_in_data(server: &Server, key: &str) -> anyhow::Result<BTreeSet<String>> {
+    let Some(value) = data(server, key).await? else { return Ok(BTreeSet::new()) };
+    serde_json::from_str(&value).with_context(|| format!("the key {key} in the namespace's data at {server}"))
 }
 
 /// Returns whether the copy `own` is the source's successor, or the source has not let anybody record one.
@@ -80,7 +92,7 @@ pub async fn reopen(migration: &Migration, own: i64) -> anyhow::Result<bool> {
     }
     let is_open = successor(source).await?.is_none();
     if is_open {
-        schedules::resume_all(source, schedules::ids(source).await?).await?;
+        resume(source).await?;
     }
     Ok(is_open)
 }
@@ -92,5 +104,11 @@ pub async fn reopen_by_force(source: &Server) -> anyhow::Result<()> {
     } else if successor(source).await?.is_some() {
         put_data(source, SUCCESSOR_KEY, String::new()).await.context("cannot forget the successor")?;
     }
-    schedules::resume_all(source, schedules::ids(source).await?).await
+    resume(source).await
+}
+
+/// Takes back what `finish` has done to the source's task queues and schedules.
+async fn resume(source: &Server) -> anyhow::Result<()> {
+    let reopened = fence::reopen(source).await;
+    schedules::resume_all(source, schedules::ids(source).await?).await.and(reopened)
 }

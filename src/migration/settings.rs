@@ -10,17 +10,15 @@ use proto::temporal::api::common::v1::SearchAttributes;
 use proto::temporal::api::deployment::v1::worker_deployment_version_info::VersionTaskQueueInfo;
 use proto::temporal::api::enums::v1::{IndexedValueType, TaskQueueType};
 use proto::temporal::api::operatorservice::v1 as operator;
-use proto::temporal::api::taskqueue::v1::{RateLimitConfig, TaskQueue};
+use proto::temporal::api::taskqueue::v1::TaskQueue;
 use proto::temporal::api::workflowservice::v1 as api;
-use proto::temporal::api::workflowservice::v1::update_task_queue_config_request::{
-    ConcurrencyLimitUpdate, RateLimitUpdate,
-};
+use proto::temporal::api::workflowservice::v1::update_task_queue_config_request::ConcurrencyLimitUpdate;
 use statemachine::visibility::attributes;
 use tonic::Code;
 
 use super::report::{Problem, Report};
 use super::server::{Failed, Server};
-use super::Migration;
+use super::{fence, Migration};
 
 /// Maximum number of task queues and of search attributes that are remembered. Some SDKs make a queue for each worker.
 const NAMES_MAX: usize = 10_000;
@@ -168,21 +166,17 @@ async fn copy_queue(migration: &Migration, name: &str, kind: TaskQueueType) -> R
     if config == Default::default() && present == config {
         return Ok(None);
     }
-    let rate = |limit: RateLimitConfig| RateLimitUpdate {
-        rate_limit: limit.rate_limit,
-        reason: limit.metadata.unwrap_or_default().reason,
-    };
     let request = api::UpdateTaskQueueConfigRequest {
         namespace: migration.target.namespace.clone(),
         identity: MIGRATION_CLIENT.into(),
         task_queue: name.into(),
         task_queue_type: kind as i32,
-        update_queue_rate_limit: or_unset(config.queue_rate_limit, present.queue_rate_limit).map(rate),
+        update_queue_rate_limit: or_unset(config.queue_rate_limit, present.queue_rate_limit).map(fence::unfenced),
         update_fairness_key_rate_limit_default: or_unset(
             config.fairness_keys_rate_limit_default,
             present.fairness_keys_rate_limit_default,
         )
-        .map(rate),
+        .map(fence::unfenced),
         unset_fairness_weight_overrides: present
             .fairness_weight_overrides
             .into_keys()

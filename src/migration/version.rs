@@ -18,6 +18,8 @@ impl Version {
     /// Descriptions of runs have the request id of their start.
     const START_REQUEST_IDS: (u32, u32) = (1, 28);
     pub const STANDALONE_ACTIVITIES: (u32, u32) = (1, 30);
+    /// A task queue with a rate limit of 0 is known to give out no task.
+    pub const ZERO_RATE_LIMIT: (u32, u32) = (1, 31);
 
     fn number(&self) -> Option<(u32, u32)> {
         let mut parts = self.0.trim_start_matches('v').split('.').map(str::parse);

@@ -3,7 +3,7 @@
 //! Temporal lists a worker for five minutes after its last poll, and an idle worker polls only about once a minute. So a
 //! listed worker may or may not be there. A query settles that within seconds: a workflow worker that is there takes it,
 //! and polls again. Other workers are known to be gone only when their poll would have ended. A worker without a free slot
-//! does not poll at all, so only the operator can vouch for it.
+//! does not poll at all, so its task queue is closed (`fence`), or else the operator must vouch for it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,7 +22,7 @@ use tonic::Code;
 
 use super::activities::Activities;
 use super::server::{Failed, Server};
-use super::{now, runs, settings, time_of, Concessions};
+use super::{fence, now, runs, settings, time_of, Concessions, Report};
 
 /// Longest time between two polls of an idle worker.
 pub const POLL_INTERVAL_MAX: i64 = 72 * SECOND;
@@ -42,6 +42,10 @@ pub struct Queues {
 impl Queues {
     pub fn add(&mut self, kind: TaskQueueType, name: &str) {
         self.names.insert((kind, name.into()));
+    }
+
+    pub fn has_activities(&self) -> bool {
+        self.names.iter().any(|(kind, _)| *kind == TaskQueueType::Activity)
     }
 
     pub fn contains(&self, name: &str) -> bool {
@@ -67,11 +71,14 @@ pub struct Watch<'s> {
     /// The identities of workflow workers that have not taken a query, each with its task queues.
     gone: BTreeMap<String, BTreeSet<String>>,
     queried: BTreeSet<String>,
+    /// The activity task queues that give out no more tasks.
+    closed: BTreeSet<String>,
 }
 
 impl<'s> Watch<'s> {
     pub fn new(server: &'s Server, began: i64, concessions: Concessions) -> Self {
-        Self { server, began, concessions, watched: BTreeSet::new(), gone: BTreeMap::new(), queried: BTreeSet::new() }
+        let (watched, gone, queried, closed) = Default::default();
+        Self { server, began, concessions, watched, gone, queried, closed }
     }
 
     /// Adds queues to the watch, and fails if a worker shows itself within seconds. Returns those that may still be there.
@@ -104,7 +111,8 @@ impl<'s> Watch<'s> {
     /// busy, and if an activity would time out before that is known.
     pub async fn require_none(&mut self, queues: &Queues) -> anyhow::Result<()> {
         let (mut doubtful, activities) = (self.probe(queues).await?, &queues.activities);
-        self.require_none_busy(activities)?;
+        let open = activities.open_queues();
+        fence::require_possible(self.server, &open).or_else(|why| self.require_word(&open, why))?;
         let harmed = |doubtful: &[Poller]| {
             activities.timing_out_before(doubtful.iter().map(next_poll_before).max()? + HAND_OVER_TIME)
         };
@@ -132,18 +140,37 @@ impl<'s> Watch<'s> {
         self.doubtful().await.map(drop)
     }
 
-    /// Fails if a worker that does not poll may take a waiting activity once it has a free slot.
-    fn require_none_busy(&self, activities: &Activities) -> anyhow::Result<()> {
-        let Concessions { workers_stop_together, busy_workers_stopped, .. } = self.concessions;
-        for (worker, queue, activity) in activities.busy_workers() {
-            ensure!(
-                busy_workers_stopped || (workers_stop_together && self.gone.contains_key(worker)),
-                "the worker {worker:?} may still be busy with {activity}, and would then run the activities that wait on \
-                 the task queue {queue:?} at {} too: let the worker finish, or make sure that all such workers \
-                 have stopped and pass --busy-workers-stopped",
-                self.server
-            );
+    /// Closes the task queues of pending activities. Returns whether one of them was still open.
+    pub async fn fence(&mut self, activities: &Activities) -> anyhow::Result<bool> {
+        let open = &activities.open_queues() - &self.closed;
+        if open.is_empty() {
+            return Ok(false);
+        } else if let Err(why) = fence::close(self.server, &open).await {
+            return self.require_word(&open, why).map(|()| false);
         }
+        self.closed.extend(open);
+        Ok(true)
+    }
+
+    pub fn note_closed(&self, report: &mut Report) {
+        if let Some(first) = self.closed.first() {
+            let server = self.server;
+            report.note(format!(
+                "the task queues of pending activities, such as {first:?}, now have a rate limit of 0 at {server}"
+            ));
+        }
+    }
+
+    /// Fails unless the operator vouches for the workers of task queues that cannot be closed.
+    fn require_word(&self, open: &BTreeSet<String>, why: anyhow::Error) -> anyhow::Result<()> {
+        ensure!(
+            self.concessions.busy_workers_stopped,
+            "the task queues of pending activities, such as {:?}, cannot be closed at {}: {why:#}. A worker that is busy \
+             or limits its rate looks stopped, and would run them there too: make sure that all workers have stopped, and \
+             pass --busy-workers-stopped",
+            open.first().map_or("", String::as_str),
+            self.server
+        );
         Ok(())
     }
 

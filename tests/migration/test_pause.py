@@ -2,15 +2,19 @@
 
 import asyncio
 import itertools
+import time
 from datetime import UTC, datetime, timedelta
 
+import pytest
 from by_hand import COMPLETE, run_task, schedule_activity, take_activity
 from older import Older
 from servers import Commands, Everstep, Temporal, eventually
 from temporalio import client as sdk
+from temporalio.api.workflowservice import v1 as api
 from temporalio.client import Client
 from temporalio.client import ScheduleOverlapPolicy as Overlap
 
+ACTIVITY = "TASK_QUEUE_TYPE_ACTIVITY"
 BRIEF = {"start_to_close_timeout": {"seconds": 70}}
 
 
@@ -47,40 +51,65 @@ async def waits_for_the_worker(commands, *flags):
     await finish.communicate()
 
 
-async def a_busy_worker_is_not_taken_for_stopped(source, commands):
-    await run_activity(source, schedule_activity("orders"), schedule_activity("orders", activity_id="2"))
-    refusal = await commands.run("import finish", "--workers-stop-together", code=1)
-    assert 'the worker "me" may still be busy' in refusal
-    await waits_for_the_worker(commands, "--busy-workers-stopped")
+async def rate_limit(client):
+    request = api.DescribeTaskQueueRequest(
+        namespace=client.namespace, task_queue={"name": "orders"}, task_queue_type=ACTIVITY, report_config=True
+    )
+    limit = (await client.workflow_service.describe_task_queue(request)).config.queue_rate_limit
+    return (limit.rate_limit.requests_per_second, limit.metadata.reason) if limit.HasField("rate_limit") else None
 
 
-async def an_old_source_hides_no_busy_worker(source, commands):
-    await a_busy_worker_is_not_taken_for_stopped(source, commands)
+async def set_rate_limit(client, rate):
+    limit = {"rate_limit": {"requests_per_second": rate}, "reason": "the bank"}
+    request = api.UpdateTaskQueueConfigRequest(
+        namespace=client.namespace, task_queue="orders", task_queue_type=ACTIVITY, update_queue_rate_limit=limit
+    )
+    await client.workflow_service.update_task_queue_config(request)
 
 
-async def a_worker_may_be_busy_with_an_attempt_that_has_timed_out(source, commands):
-    await run_activity(source, schedule_activity("orders", start_to_close_timeout={"seconds": 1}))
-    assert "may still be busy" in await commands.run("import finish", code=1)
+async def let_activity_wait(source):
+    await source.start_workflow("Order", id="order", task_queue="orders")
+    await run_task(source, "orders", schedule_activity("orders"), identity="")
+    await eventually(lambda: has_workflows(source))
+
+
+async def a_worker_that_was_only_busy_gets_no_moved_activity(source, commands):
+    await let_activity_wait(source)
+    await commands.run("import finish")
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(take_activity(source, "orders"), 4)
+    target = await Client.connect(commands.own.address, namespace=source.namespace)
+    assert (await take_activity(target, "orders")).attempt == 1
+    await commands.run("import verify")
+
+
+async def a_closed_queue_keeps_its_own_limit(source, commands):
+    await let_activity_wait(source)
+    await set_rate_limit(source, 2.5)
+    await commands.run("import finish")
+    assert (await rate_limit(source))[0] == 0
+    await commands.run("import undo", "--force", "--yes")
+    target = await Client.connect(commands.own.address, namespace=source.namespace)
+    assert await rate_limit(source) == await rate_limit(target) == (2.5, "the bank")
+    assert (await take_activity(source, "orders")).attempt == 1
+
+
+async def an_old_source_needs_the_operators_word(source, commands):
+    await let_activity_wait(source)
     assert "--busy-workers-stopped" in " ".join((await commands.run("import check"))["notes"])
+    assert "cannot be closed" in await commands.run("import finish", "--workers-stop-together", code=1)
+    await commands.run("import finish", "--busy-workers-stopped")
+    assert await rate_limit(source) is None
 
 
-async def is_busy_at_each_try(source, commands):
-    await source.start_workflow("Order", id="next", task_queue="next")
-    await run_task(source, "next", schedule_activity("orders"), identity="")
-    for _ in range(2):
-        assert 'busy with the activity "1" of the workflow "order"' in await commands.run("import finish", code=1)
-
-
-async def a_worker_may_be_busy_with_an_activity_that_has_timed_out_for_good(source, commands):
-    once = {"start_to_close_timeout": {"seconds": 1}, "retry_policy": {"maximum_attempts": 1}}
-    await run_activity(source, schedule_activity("orders", **once))
-    await is_busy_at_each_try(source, commands)
-
-
-async def a_worker_may_be_busy_with_an_activity_of_a_closed_workflow(source, commands):
+async def a_refused_finish_leaves_a_buffer_of_one_movable(source, commands):
     await run_activity(source, schedule_activity("orders"))
-    await source.get_workflow_handle("order").terminate()
-    await is_busy_at_each_try(source, commands)
+    schedule = await create_schedule(source, "one", Overlap.BUFFER_ONE, timedelta(seconds=15))
+    await waits_for_the_worker(commands)
+    await asyncio.sleep(15 - time.time() % 15 + 1)
+    await commands.run("import undo", "--yes")
+    await eventually(lambda: waiting(schedule))
+    await commands.run("import check")
 
 
 async def a_stopped_workflow_worker_does_not_vouch_for_its_process(source, commands):
@@ -106,10 +135,9 @@ async def a_last_attempt_moves_before_it_times_out(source, commands):
 
 
 async def verify_finds_an_attempt_that_has_failed_on_temporal(source, commands):
-    await source.start_workflow("Order", id="order", task_queue="orders")
-    await run_task(source, "orders", schedule_activity("orders"), identity="")
-    await eventually(lambda: has_workflows(source))
+    await let_activity_wait(source)
     await commands.run("import finish")
+    await set_rate_limit(source, 10)
     token = (await take_activity(source, "orders")).task_token
     await source.get_async_activity_handle(task_token=token).fail(RuntimeError("charged, but the answer was lost"))
     (problem,) = (await commands.run("import verify", code=1))["problems"]
@@ -155,10 +183,9 @@ async def an_update_during_the_pause_loses_no_time(source, commands):
 
 def test_an_import_neither_doubles_nor_loses_activities_or_times(tmp_path):
     cases = [
-        a_busy_worker_is_not_taken_for_stopped,
-        a_worker_may_be_busy_with_an_attempt_that_has_timed_out,
-        a_worker_may_be_busy_with_an_activity_that_has_timed_out_for_good,
-        a_worker_may_be_busy_with_an_activity_of_a_closed_workflow,
+        a_worker_that_was_only_busy_gets_no_moved_activity,
+        a_closed_queue_keeps_its_own_limit,
+        a_refused_finish_leaves_a_buffer_of_one_movable,
         a_stopped_workflow_worker_does_not_vouch_for_its_process,
         no_activity_times_out_in_the_wait_without_consent,
         a_last_attempt_moves_before_it_times_out,
@@ -166,7 +193,7 @@ def test_an_import_neither_doubles_nor_loses_activities_or_times(tmp_path):
         a_waiting_backfill_is_not_taken_for_a_skipped_time,
         an_update_during_the_pause_loses_no_time,
     ]
-    of_old = [an_old_source_hides_no_busy_worker]
+    of_old = [an_old_source_needs_the_operators_word]
     with (
         Temporal(tmp_path / "t", *namespaces(cases + of_old)) as temporal,
         Everstep(tmp_path / "e") as cluster,

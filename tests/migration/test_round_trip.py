@@ -139,7 +139,7 @@ async def move_to_everstep(application, temporal, cluster):
     await application.order()
     await application.point_at(cluster)
     # A task that was lost with a stopping worker counts as running, and has to time out.
-    stopped = ["--workers-stop-together", "--busy-workers-stopped", "--let-activities-time-out"]
+    stopped = ["--workers-stop-together", "--let-activities-time-out"]
     await with_kills(commands, cluster, "import finish", *stopped, within=(5, 7))
     await commands.run("import verify")
 

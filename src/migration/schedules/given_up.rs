@@ -5,11 +5,9 @@
 
 use std::collections::BTreeSet;
 
-use anyhow::Context;
-
 use super::{describe, ids, report_buffer};
 use crate::report::{Problem, Report};
-use crate::{Migration, Server};
+use crate::{owner, Migration, Server};
 
 /// The key's value is a JSON array of schedule ids.
 pub const KEY: &str = "everstep-given-up-schedules";
@@ -20,9 +18,7 @@ pub fn problem(id: &str) -> Problem {
 
 /// Returns the schedules that are recorded at the target.
 pub async fn recorded(target: &Server) -> anyhow::Result<BTreeSet<String>> {
-    let info = target.describe_namespace().await?.and_then(|described| described.namespace_info);
-    let Some(value) = info.and_then(|mut info| info.data.remove(KEY)) else { return Ok(BTreeSet::new()) };
-    serde_json::from_str(&value).with_context(|| format!("the key {KEY} in the namespace's data at {target}"))
+    owner::names_in_data(target, KEY).await
 }
 
 /// Returns the schedules that a report names.

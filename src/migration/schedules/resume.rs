@@ -62,7 +62,8 @@ async fn resume(server: &Server, id: &str) -> Result<(), Failed> {
         && schedule.jitter() == 0
         && !times(server, id, until, until + DELAY_MAX).await?.is_empty();
     // After an update, nothing would tell the waiting times apart from triggered actions.
-    let has_buffer = schedule.info().buffer_size > 0 || schedule.policies().overlap_policy() == Policy::BufferAll;
+    let has_buffer = schedule.info().buffer_size > 0
+        || matches!(schedule.policies().overlap_policy(), Policy::BufferAll | Policy::BufferOne);
     if may_lag && !has_buffer {
         return resume_before_next_time(server, id, schedule, (after, until)).await;
     }

@@ -9,7 +9,7 @@ use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{bail, ensure};
+use anyhow::{bail, ensure, Context};
 use futures::{Stream, StreamExt, TryStreamExt};
 use proto::everstep::migration::v1::op::Kind;
 use proto::everstep::migration::v1::{CopiedRun, FinishImport};
@@ -31,7 +31,7 @@ use crate::schedules::given_up;
 use crate::server::Server;
 use crate::settings::{self, Names};
 use crate::workers::{Queues, Watch};
-use crate::{endpoints, now, owner, runs, Concessions, Migration};
+use crate::{endpoints, fence, now, owner, runs, Concessions, Migration};
 
 /// How long the source is left alone before the last pass, so that the pass finds the clients that still use it.
 const QUIET_TIME: Duration = Duration::from_secs(5);
@@ -101,18 +101,27 @@ async fn hand_over(
     let prepared =
         prepare(&copier(migration, Some(epoch), Some(quiet_since)).await?, copied_until, concessions, report).await;
     if !matches!(prepared, Ok(true)) {
-        // The claim fails if another command has taken over, which then decides about the source.
-        let reopened = async { claim(target, epoch, own).await.map(|_| owner::reopen(migration, epoch))?.await };
+        // The claim fails if another command has taken over, which then decides about the source. If it has reopened
+        // the source already, it could not know what this command has closed since.
+        let reopened = async {
+            match claim(target, epoch, own).await {
+                Err(error) if owner::successor(&migration.source).await?.is_some() => Err(error),
+                Err(_) => fence::reopen(&migration.source).await,
+                Ok(_) => owner::reopen(migration, epoch).await.map(drop),
+            }
+        };
         if let Err(error) = reopened.await {
             eprintln!(
-                "The source may still be sealed or have paused schedules, until you run `finish` or `undo`: {error:#}"
+                "The source may still be sealed, or have paused schedules or closed task queues, until you run `finish` or `undo`: {error:#}"
             );
         }
         return prepared.map(|_| None);
     }
-    ensure!(owner::may_take_over(migration, epoch).await?, "the source was reopened or got another target meanwhile");
     let finish = FinishImport { closed_since: began - MESSAGE_TIME, began, claim: own };
-    target.change_import(epoch, Kind::FinishImport(finish)).await?;
+    target
+        .change_import(epoch, Kind::FinishImport(finish))
+        .await
+        .context("the source stays closed until you run `finish` or `undo`")?;
     Ok(Some(epoch))
 }
 
@@ -158,9 +167,11 @@ async fn prepare(
     if let Some(watch) = &mut watch {
         let began = Instant::now();
         watch.require_none(&found.queues).await?;
-        if began.elapsed() >= UNWATCHED_MAX {
-            // The second pass reports them again.
-            (report.problem_count, report.problems) = Default::default();
+        let mut is_stale = began.elapsed() >= UNWATCHED_MAX;
+        // A worker may have taken an activity between the reading of its run and the closing of its queue.
+        while watch.fence(&found.queues.activities).await? || is_stale {
+            // The next pass reports them again.
+            (report.problem_count, report.problems, is_stale) = Default::default();
             found = last_pass(copier, copied_until, report).await?;
             watch.require_none(&found.queues).await?;
         }
@@ -181,6 +192,9 @@ async fn prepare(
     let may_finish = report.problem_count == refused_closed || concessions.leave_refused;
     if may_finish {
         record_given_up(migration, report).await?;
+        watch.iter().for_each(|watch| watch.note_closed(report));
+        let may_take_over = owner::may_take_over(migration, copier.epoch.unwrap_or_default()).await?;
+        ensure!(may_take_over, "the source was reopened or got another target meanwhile");
     }
     Ok(may_finish)
 }

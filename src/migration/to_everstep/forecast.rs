@@ -3,6 +3,7 @@
 use statemachine::time::SECOND;
 
 use super::{Copied, FINISH_RATE};
+use crate::version::Version;
 use crate::{now, runs, workers, Report, Server};
 
 /// The part of the pause that does not depend on the number of runs: the last workflow tasks time out.
@@ -24,9 +25,11 @@ pub(super) async fn report(source: &Server, found: &Copied, report: &mut Report)
         if let Some(activity) = found.queues.activities.timing_out_before(now() + pause * SECOND) {
             report.note(format!("`finish` stops if an activity would time out in that wait, as {activity} would now; see --let-activities-time-out"));
         }
+    } else if found.queues.has_activities() && !source.is_everstep() {
+        pause += pass;
     }
-    if let Some((_, queue, _)) = found.queues.activities.busy_workers().next().filter(|_| !source.is_everstep()) {
-        report.note(format!("`finish` stops if running and waiting activities share a task queue, as on {queue:?} now, because a worker without a free slot looks stopped; see --busy-workers-stopped"));
+    if found.queues.has_activities() && source.version.is_before(Version::ZERO_RATE_LIMIT) {
+        report.note("with pending activities, `finish` needs --busy-workers-stopped, because it cannot close the task queues of this version, and a busy worker looks stopped");
     }
     report.count("expected_pause_seconds", pause);
     report.note(format!("clients that call more than {PATIENCE_SECONDS} to 20 s before the pause ends get the error Unavailable with their SDK's defaults, and must call again; the pause begins when the first client is pointed at the target"));

@@ -198,7 +198,6 @@ impl Copier {
                 let history =
                     runs::history(&migration.target, &run.execution, known.history_length).await?.unwrap_or_default();
                 read.references.add_events(run, self.unfollowed(&history, &known));
-                read.queues.activities.add_abandoned(run, &history);
             }
             if !state.is_in(&known) {
                 self.send_parts(&run.execution, &[], &state).await?;
@@ -223,7 +222,6 @@ impl Copier {
             known = CopiedRun::default();
         }
         read.references.add_events(run, self.unfollowed(&history, &known));
-        read.queues.activities.add_abandoned(run, &history);
         let new = &history[known.history_length as usize..];
         self.note_events(new, &mut read);
         let is_needed = |event: &HistoryEvent| {

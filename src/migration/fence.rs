@@ -1,0 +1,111 @@
+//! Keeps Temporal from giving out the activities that have moved, by a rate limit of 0 on their task queues.
+//!
+//! A worker that is busy or limits its own rate does not poll, so no watch can tell that it has stopped. The limit's reason
+//! holds the earlier limit, and the namespace's data names the queues, so nothing is lost if the command is killed.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::{ensure, Context};
+use everstep_base::client::MIGRATION_CLIENT;
+use futures::StreamExt;
+use proto::temporal::api::enums::v1::TaskQueueType;
+use proto::temporal::api::taskqueue::v1::{RateLimit, RateLimitConfig};
+use proto::temporal::api::workflowservice::v1::update_task_queue_config_request::RateLimitUpdate;
+use proto::temporal::api::workflowservice::v1::UpdateTaskQueueConfigRequest;
+
+use crate::server::Failed;
+use crate::version::Version;
+use crate::{owner, runs, settings, Server};
+
+/// The key's value is a JSON array of task queues.
+const KEY: &str = "everstep-fenced-task-queues";
+const QUEUES_MAX: usize = 1000;
+const REASON_PREFIX: &str = "Closed for a migration by everstep. Earlier limit: ";
+const REASON_SEPARATOR: &str = "; earlier reason: ";
+const REASON_BYTES_MAX: usize = 1000;
+/// How long a queue's partitions may take to learn of a limit.
+const SPREADING_TIME: Duration = Duration::from_secs(1);
+
+/// Fails if it is known beforehand that these queues cannot be closed.
+pub fn require_possible(source: &Server, queues: &BTreeSet<String>) -> anyhow::Result<()> {
+    let (major, minor) = Version::ZERO_RATE_LIMIT;
+    ensure!(queues.is_empty() || !source.version.is_before((major, minor)), "that needs Temporal {major}.{minor}");
+    ensure!(queues.len() <= QUEUES_MAX, "there are more than {QUEUES_MAX}");
+    Ok(())
+}
+
+/// Returns once the queues give out no more activities.
+pub async fn close(source: &Server, queues: &BTreeSet<String>) -> anyhow::Result<()> {
+    require_possible(source, queues)?;
+    owner::put_data(source, KEY, serde_json::to_string(&(&recorded(source).await? | queues))?).await?;
+    let close = |queue| async move { set_limit(source, queue, closed(&unfenced(limit(source, queue).await?))).await };
+    for_each(queues, close).await?;
+    tokio::time::sleep(SPREADING_TIME).await;
+    Ok(())
+}
+
+/// Gives the closed queues their earlier limits back, unless somebody has set another since.
+pub async fn reopen(source: &Server) -> anyhow::Result<()> {
+    let queues = recorded(source).await?;
+    let reopen = |queue| async move {
+        match earlier(&limit(source, queue).await?) {
+            Some(earlier) => set_limit(source, queue, earlier).await,
+            None => Ok(()),
+        }
+    };
+    for_each(&queues, reopen).await?;
+    if !queues.is_empty() {
+        owner::put_data(source, KEY, "[]".into()).await?;
+    }
+    Ok(())
+}
+
+/// Returns a rate limit as it was before any migration closed its queue.
+pub fn unfenced(limit: RateLimitConfig) -> RateLimitUpdate {
+    earlier(&limit)
+        .unwrap_or(RateLimitUpdate { rate_limit: limit.rate_limit, reason: limit.metadata.unwrap_or_default().reason })
+}
+
+fn closed(earlier: &RateLimitUpdate) -> RateLimitUpdate {
+    let rate = earlier.rate_limit.map_or("none".into(), |limit| limit.requests_per_second.to_string());
+    let reason = format!("{REASON_PREFIX}{rate}{REASON_SEPARATOR}{}", earlier.reason);
+    let reason = statemachine::text::truncate(&reason, REASON_BYTES_MAX).into();
+    RateLimitUpdate { rate_limit: Some(RateLimit { requests_per_second: 0.0 }), reason }
+}
+
+fn earlier(limit: &RateLimitConfig) -> Option<RateLimitUpdate> {
+    let (rate, reason) = limit.metadata.as_ref()?.reason.strip_prefix(REASON_PREFIX)?.split_once(REASON_SEPARATOR)?;
+    let rate_limit = rate.parse().ok().map(|requests_per_second| RateLimit { requests_per_second });
+    Some(RateLimitUpdate { rate_limit, reason: reason.into() })
+}
+
+async fn recorded(source: &Server) -> anyhow::Result<BTreeSet<String>> {
+    owner::names_in_data(source, KEY).await.context("cannot tell which task queues are closed")
+}
+
+/// Lets every request end even if one fails, so that none arrives after the queues are reopened.
+async fn for_each<'q, F>(queues: &'q BTreeSet<String>, change: impl Fn(&'q str) -> F) -> Result<(), Failed>
+where
+    F: std::future::Future<Output = Result<(), Failed>>,
+{
+    let changes = futures::stream::iter(queues).map(|queue| change(queue)).buffer_unordered(runs::CONCURRENCY);
+    changes.collect::<Vec<_>>().await.into_iter().collect()
+}
+
+async fn limit(source: &Server, queue: &str) -> Result<RateLimitConfig, Failed> {
+    let config = settings::describe_queue(source, queue, TaskQueueType::Activity).await?.config;
+    Ok(config.and_then(|config| config.queue_rate_limit).unwrap_or_default())
+}
+
+async fn set_limit(source: &Server, queue: &str, limit: RateLimitUpdate) -> Result<(), Failed> {
+    let request = UpdateTaskQueueConfigRequest {
+        namespace: source.namespace.clone(),
+        identity: MIGRATION_CLIENT.into(),
+        task_queue: queue.into(),
+        task_queue_type: TaskQueueType::Activity.into(),
+        update_queue_rate_limit: Some(limit),
+        ..Default::default()
+    };
+    source.call(request).await.map(drop)
+}
