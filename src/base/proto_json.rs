@@ -21,6 +21,16 @@ pub fn to_json<M: proto::Message + prost::Name>(message: &M) -> Value {
     text.ok().and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or(Value::Null)
 }
 
+/// Returns one of Everstep's own messages as a line of JSON, with the HTTP API's shorthand for payloads.
+pub fn internal_to_text<M: proto::Message + prost::Name>(message: &M) -> Option<String> {
+    static ALL: LazyLock<DescriptorPool> =
+        LazyLock::new(|| DescriptorPool::decode(proto::ALL_DESCRIPTORS).expect("made by our own build"));
+    let encoded = proto::Message::encode_to_vec(message).into();
+    let text = crate::http_json::write(ALL.get_message_by_name(&M::full_name())?, encoded, true).ok()?;
+    // Payloads keep their white space. In JSON, a line break is never part of a value.
+    Some(String::from_utf8(text).ok()?.replace(['\n', '\r'], " "))
+}
+
 /// Reads a message from protobuf JSON. The error says what is wrong with the text.
 pub fn from_json<M: proto::Message + prost::Name + Default>(text: &str) -> Result<M, String> {
     let descriptor = descriptor(&M::full_name()).ok_or("not a message of Temporal's API")?;

@@ -12,7 +12,7 @@ use proto::everstep::peer::v1::SnapshotManifest;
 
 use super::applied_hash::{self, exclude_each_other};
 use super::types::{RaftVote, TypeConfig};
-use super::{codec, Group, Groups};
+use super::{codec, truncation, Group, Groups};
 use crate::storage::LogId;
 
 impl Group {
@@ -44,10 +44,11 @@ impl Groups {
         self.check(group, &request.vote, ids.map(codec::log_id_to_store));
     }
 
-    pub(super) fn check_snapshot(&self, group: &Group, vote: &RaftVote, manifest: &SnapshotManifest) {
+    pub(super) async fn check_snapshot(&self, group: &Group, vote: &RaftVote, manifest: &SnapshotManifest) {
         let last = manifest.last.as_ref().map(|last| codec::log_id_to_store(&codec::log_id_from_peer(last)));
         let terms = applied_hash::decode(Some(&manifest.terms));
-        self.check(group, vote, terms.iter().map(applied_hash::id).chain(last));
+        let entries = Vec::from_iter(terms.iter().map(applied_hash::id).chain(last));
+        self.check(group, vote, entries.iter().copied());
         let difference = applied_hash::difference(&group.applied_hashes(), &terms);
         if let Some(index) = difference.filter(|_| is_binding(group, vote)) {
             let (leader, shard) = (vote.leader_id.node_id, group.shard);
@@ -55,6 +56,7 @@ impl Groups {
                 "node {leader} leads shard {shard}, and its entries up to {index} differ from those applied here"
             ));
         }
+        truncation::before_snapshot(&group.log, entries).await;
     }
 
     /// Returns the last entry of a replica that its group must never lose.

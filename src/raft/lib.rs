@@ -71,6 +71,7 @@ mod server;
 mod shard_time;
 mod status;
 mod transfer;
+mod truncation;
 mod types;
 mod waiting_leader;
 

@@ -14,8 +14,8 @@ use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader};
 use tokio::sync::{oneshot, watch};
 
-use super::codec;
 use super::types::{RaftEntry, RaftLogId, RaftVote, TypeConfig};
+use super::{codec, truncation};
 use crate::storage::{blocking, Done, LogEntry, ShardLog, StoreError};
 
 /// Maximum bytes of entries that are read at once for applying.
@@ -171,6 +171,7 @@ impl RaftLogStorage<TypeConfig> for Log {
     }
 
     async fn truncate_after(&mut self, last: Option<RaftLogId>) -> io::Result<()> {
+        truncation::before_truncation(&self.log, last.map_or(0, |last| last.index + 1)).await;
         Ok(self.log.truncate_after(last.as_ref().map(codec::log_id_to_store))?)
     }
 

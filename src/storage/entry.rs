@@ -1,6 +1,7 @@
 //! Contents of a log: entries and votes.
 
 use bytes::Bytes;
+use proto::everstep::peer::v1::EntryKind;
 
 /// Identifies a log entry by its index, and by the term and leader that appended it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -18,7 +19,7 @@ pub struct Vote {
     pub committed: bool,
 }
 
-/// One entry of a shard's log. The caller defines the meaning of `kind` and `payload`.
+/// One entry of a shard's log. `kind` is an [`EntryKind`], which says what the payload is.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogEntry {
     pub id: LogId,
@@ -27,6 +28,10 @@ pub struct LogEntry {
 }
 
 impl LogEntry {
+    pub fn is_proposal(&self) -> bool {
+        [EntryKind::Proposal as u8, EntryKind::ProposalWithFormat as u8].contains(&self.kind)
+    }
+
     /// Returns the approximate size of the entry in memory and on the wire.
     pub fn size(&self) -> usize {
         self.payload.len() + 64

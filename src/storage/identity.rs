@@ -25,7 +25,7 @@ pub enum Note {
     Started,
     /// Whether a standby was created from this cluster's backup.
     Standby,
-    /// The cluster that has taken the place of this standby's primary.
+    /// The cluster that has taken the place of this standby's primary, or of this cluster in a recovery.
     Rival,
     /// Whether this standby has claimed its primary's place.
     Claimed,
@@ -33,6 +33,8 @@ pub enum Note {
     PrimaryHasLease,
     /// Another cluster has called this node as its member.
     Called,
+    /// Whether other nodes have joined this single founder.
+    Grown,
     /// The request id of the `everstep init` that has restored this directory.
     RestoredBy,
     /// When this node and the others have run.
@@ -42,7 +44,7 @@ pub enum Note {
 }
 
 impl Note {
-    const ALL: [Self; 10] = [
+    const ALL: [Self; 11] = [
         Self::Founders,
         Self::Started,
         Self::Standby,
@@ -50,6 +52,7 @@ impl Note {
         Self::Claimed,
         Self::PrimaryHasLease,
         Self::Called,
+        Self::Grown,
         Self::RestoredBy,
         Self::Uptime,
         Self::Recovery,
@@ -64,6 +67,7 @@ impl Note {
             Self::Claimed => "claimed",
             Self::PrimaryHasLease => "primary-has-lease",
             Self::Called => "called",
+            Self::Grown => "grown",
             Self::RestoredBy => "restored-by",
             Self::Uptime => "uptime",
             Self::Recovery => "recovery",
@@ -156,6 +160,21 @@ pub fn record_cluster(directory: &Path, text: &str) -> Result<(), StoreError> {
     match recorded_cluster(directory)?.as_deref() == Some(text) {
         true => Ok(()),
         false => write_small_file(directory, CLUSTER, text),
+    }
+}
+
+/// Reads a small file outside the data directory.
+pub fn read_marker(path: &Path) -> Result<Option<String>, StoreError> {
+    note(Path::new(""), &path.to_string_lossy())
+}
+
+/// Durably gives a file this text, or removes it.
+pub fn set_marker(path: &Path, text: Option<&str>) -> Result<(), StoreError> {
+    let (directory, name) = (path.with_file_name("."), path.file_name().unwrap_or_default().to_string_lossy());
+    match text {
+        Some(_) if read_marker(path)?.as_deref() == text => Ok(()),
+        Some(text) => write_small_file(&directory, &name, text),
+        None => remove_note(&directory, &name),
     }
 }
 

@@ -53,6 +53,7 @@ mod state_store;
 mod stopped;
 mod syncer;
 mod tail;
+pub mod truncated;
 mod waits;
 pub mod wal;
 

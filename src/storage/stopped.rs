@@ -6,9 +6,11 @@ use std::sync::Arc;
 use rocksdb::{Direction, IteratorMode, Options, DB};
 
 use super::generation::Generation;
-use super::log_rows::{decode_entry, decode_log_id, entry_key, family, meta_key, Field, Payload, ENTRIES, META};
+use super::log_rows::{
+    decode_entry, decode_log_id, entry_key, family, meta_key, EntryRow, Field, Payload, ENTRIES, META,
+};
 use super::state_store::LIVE;
-use super::{LogId, ReadView, StoreError};
+use super::{payload_files, LogEntry, LogId, ReadView, StoreError};
 
 /// Files of a node that is not running.
 pub struct StoppedNode {
@@ -73,10 +75,25 @@ impl StoppedNode {
     }
 
     pub fn last_entry(&self, shard: u32) -> Result<Option<LogId>, StoreError> {
-        let key = entry_key(shard, self.log(shard)?.last);
+        Ok(self.row(shard, self.log(shard)?.last)?.map(|row| row.id))
+    }
+
+    pub fn entry(&self, shard: u32, index: u64) -> Result<Option<LogEntry>, StoreError> {
+        let Some(EntryRow { id, kind, payload }) = self.row(shard, index)? else { return Ok(None) };
+        let payload = match payload {
+            Payload::InRow(payload) => payload,
+            Payload::InFile(location) => payload_files::read(self.log.path(), location)?.ok_or_else(|| {
+                StoreError::corrupt("log", format!("entry {index} of shard {shard} lacks its payload"))
+            })?,
+        };
+        Ok(Some(LogEntry { id, kind, payload }))
+    }
+
+    fn row(&self, shard: u32, index: u64) -> Result<Option<EntryRow>, StoreError> {
+        let key = entry_key(shard, index);
         let stored = self.log.get_cf(family(&self.log, ENTRIES)?, key);
         let stored = stored.map_err(|error| StoreError::io("reading the log", error))?;
-        stored.map(|value| Ok(decode_entry(&key, &value)?.id)).transpose()
+        stored.map(|value| decode_entry(&key, &value)).transpose()
     }
 
     /// Returns the rows of a shard, as far as they were flushed.

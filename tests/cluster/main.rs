@@ -20,6 +20,7 @@ mod health;
 mod homes;
 mod identity;
 mod in_process;
+mod inspect;
 mod joined;
 mod late;
 mod locations;

@@ -126,6 +126,11 @@ impl ShardLog {
         Ok(purged || view.rows.entries.get(&id.index).is_some_and(|entry| entry.id == id))
     }
 
+    /// Keeps nothing: simulated disks lose only data that was not acknowledged.
+    pub fn set_aside(&self, _entries: &[LogEntry]) -> Result<(), StoreError> {
+        Ok(())
+    }
+
     pub fn appended_bytes(&self) -> u64 {
         self.lock().appended_bytes
     }
