@@ -6,7 +6,7 @@ use anyhow::ensure;
 pub(super) struct Confirm {
     /// Do not ask for confirmation.
     #[arg(long)]
-    yes: bool,
+    pub(crate) yes: bool,
 }
 
 impl Confirm {

@@ -21,6 +21,11 @@ pub(super) struct Args {
     config: Option<PathBuf>,
     #[command(flatten)]
     dynamic: options::Dynamic,
+    /// File in which a node without other `peers` and without `join` records that its cluster has grown, so that it founds no
+    /// second one after losing its data. Keep it on another disk. Default: the configuration file's name, with `.member` as
+    /// its extension.
+    #[arg(long, value_name = "FILE", env = "EVERSTEP_MEMBER_FILE")]
+    member_file: Option<PathBuf>,
     /// Stop when standard input is closed, so that the node does not outlive its supervisor.
     #[arg(long)]
     stop_on_stdin_eof: bool,
@@ -98,10 +103,11 @@ pub(super) async fn run(args: Args) -> anyhow::Result<()> {
         let stop = stop.clone();
         stop::on_stdin_eof(move || stop.cancel());
     }
+    let member_file = args.member_file.unwrap_or_else(|| file.with_extension("member"));
     let Kubernetes { managed, probe, probe_metrics, quorum_wait, .. } = args.kubernetes;
     match managed {
         true => managed::run(config, managed::Options { file, probe, probe_metrics, quorum_wait }, stop).await,
-        false => node::run(config, stop).await,
+        false => node::run(config, Some(member_file), stop).await,
     }
 }
 

@@ -16,6 +16,7 @@ mod peer_server;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -65,8 +66,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs a node until `stop` is cancelled or the node fails, then shuts it down gracefully.
 #[boxed]
-pub async fn run(config: Config, stop: CancellationToken) -> anyhow::Result<()> {
-    let ended = run_until_stopped(config.clone(), stop).await;
+pub async fn run(config: Config, member_file: Option<PathBuf>, stop: CancellationToken) -> anyhow::Result<()> {
+    let ended = run_until_stopped(config.clone(), Bootstrap { member_file, ..plan(&config) }, stop).await;
     if ended.as_ref().is_err_and(|error| error.is::<Removed>()) {
         let neighbours = lifecycle::Neighbours::new(&config, Certificates::read(&config)?.connector);
         lifecycle::refuse_only_copy(&neighbours, &config.data_dir).await?;
@@ -74,9 +75,9 @@ pub async fn run(config: Config, stop: CancellationToken) -> anyhow::Result<()> 
     ended
 }
 
-async fn run_until_stopped(config: Config, stop: CancellationToken) -> anyhow::Result<()> {
+async fn run_until_stopped(config: Config, plan: Bootstrap, stop: CancellationToken) -> anyhow::Result<()> {
     let node = tokio::select! {
-        node = Node::start(config) => node.map_err(name_removal)?,
+        node = Box::pin(Node::start_with(config, plan)) => node.map_err(name_removal)?,
         () = stop.cancelled() => return Ok(()),
     };
     let failure = tokio::select! {
@@ -484,6 +485,7 @@ fn plan(config: &Config) -> Bootstrap {
     Bootstrap {
         cluster_id: config.cluster_id.clone(),
         data_dir: config.data_dir.clone(),
+        member_file: None,
         data_shards: config.data_shards,
         voters,
         join: config.join.clone(),

@@ -117,7 +117,7 @@ async fn a_cluster_is_recovered_from_a_single_surviving_node() {
     let neighbours = Neighbours::new(&left, Connector::new(None));
     recovery.require_lost(&plan, &neighbours).await.expect_err("the others still run");
     join_all(nodes.into_iter().map(Node::shutdown)).await;
-    recovery.require_lost(&plan, &neighbours).await.expect("they are off");
+    assert_eq!(recovery.require_lost(&plan, &neighbours).await.expect("they are off"), [0; 0]);
     recovery.run(plan).expect("it is written");
     let why = refusal(configs[1].clone()).await;
     assert!(why.contains("remove the nodes 1, 3 from its `peers`"), "{why}");

@@ -71,7 +71,7 @@ def test_systemd_knows_every_line_of_the_unit(tmp_path):
 def test_the_unit_may_write_where_the_manual_keeps_backups_and_the_audit_log():
     unit = service()
     writable = [path.lstrip("-") for path in unit["ReadWritePaths"].split()]
-    writable += [f"/var/lib/{unit['StateDirectory']}", f"/var/log/{unit['LogsDirectory']}"]
+    writable += [f"/var/lib/{name}" for name in unit["StateDirectory"].split()] + [f"/var/log/{unit['LogsDirectory']}"]
     manual = "".join(page.read_text() for page in (ROOT / "docs").glob("*.md"))
     paths = re.findall(r"(?<![\w/:-])/[\w/.-]*(?:backups|audit)[\w/.-]*", manual)
     assert any("backups" in path for path in paths) and any("audit" in path for path in paths)

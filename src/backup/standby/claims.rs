@@ -2,7 +2,7 @@
 //!
 //! Each seal of the primary has an odd number, and an object `claims/<number>` in its backup that only one party can
 //! create. A promotion writes the standby's UUID there, undoing the seal writes `unsealed`, and a recovery writes
-//! `recovered`. The primary watches all claims, and seals itself if a standby has one.
+//! `recovered`. The primary watches all claims, and seals itself if a standby has one, or if it was recovered.
 //!
 //! A restore cannot make a claim, because it may be only a drill. It leaves an object `restores/<new UUID>`, which keeps
 //! standbys from being promoted unless the primary's backup goes on.
@@ -12,18 +12,22 @@
 use anyhow::{bail, ensure, Context};
 use bytes::Bytes;
 use everstep_base::boxed;
+use everstep_cluster::failover::RECOVERED;
 use everstep_objectstore::Object;
+use proto::everstep::admin::v1::Survey;
 use statemachine::time::SECOND;
 
 use crate::objects::{Progress, PROGRESS};
 use crate::{format_time, Storage};
 
 const UNSEALED: &str = "unsealed";
-const RECOVERED: &str = "recovered";
 /// The object with which a new standby tries the storage.
 const PROBE: &str = "probe";
 /// The object with which a primary says that all its nodes have `backup.lease`.
 const LEASE: &str = "lease";
+/// With a node's id, the object with which a survivor seals the nodes that its recovery has given up. The claim alone must not,
+/// because a drill with an earlier version may have left one beside a cluster that runs.
+const SURVIVOR: &str = "survivor-";
 /// A primary that ends this soon after its backup was restored may have been stopped for the restored cluster.
 const DRILL_OUTLIVED_BY: i64 = 3600 * SECOND;
 /// A restored cluster that backs up into the same storage is a rival until the original's backup is this much newer.
@@ -70,6 +74,8 @@ pub(crate) struct Standbys {
     /// One was created at some time, or the primary expects one.
     pub(crate) has_standby: bool,
     pub(super) has_lease: bool,
+    /// Some of the primary's nodes go on as a cluster with a new UUID.
+    pub(super) is_recovered: bool,
     /// The UUID of one that was promoted.
     pub(crate) successor: Option<String>,
 }
@@ -174,16 +180,19 @@ impl Claims<'_> {
         Ok(Progress::of_all(&Progress::decode(&object.unwrap_or_default())))
     }
 
-    /// Returns the UUID of a standby that was promoted.
+    /// Returns the UUID of a standby that was promoted, or [`RECOVERED`].
     pub(crate) async fn successor(&self) -> anyhow::Result<Option<String>> {
-        Ok(self.standbys().await?.successor)
+        let found = self.standbys().await?;
+        Ok(found.successor.or_else(|| found.is_recovered.then(|| RECOVERED.into())))
     }
 
     pub(crate) async fn standbys(&self) -> anyhow::Result<Standbys> {
         let listed = self.storage.raw().list(&self.folder()).await?;
         let [has_standby, has_lease] = [PROBE, LEASE].map(|name| listed.iter().any(|object| object.name == name));
+        let is_recovered = listed.iter().any(|object| object.name.starts_with(SURVIVOR));
         let uuid = |(_, claim)| if let Claim::Successor(uuid) = claim { Some(uuid) } else { None };
-        Ok(Standbys { has_standby, has_lease, successor: self.read_taken(listed).await?.into_iter().find_map(uuid) })
+        let successor = self.read_taken(listed).await?.into_iter().find_map(uuid);
+        Ok(Standbys { has_standby, has_lease, is_recovered, successor })
     }
 
     pub(super) async fn announce_lease(&self, has_lease: bool) -> anyhow::Result<()> {
@@ -265,19 +274,45 @@ impl Claims<'_> {
         for (path, _) in self.taken().await? {
             self.storage.raw().write(&path, Claim::Unsealed.encode()).await?;
         }
+        for node in self.survivors().await? {
+            self.storage.raw().delete(&self.survivor_path(node)).await?;
+        }
         Ok(())
+    }
+
+    fn survivor_path(&self, node: u64) -> String {
+        format!("{}/{SURVIVOR}{node}", self.folder())
+    }
+
+    /// Returns the nodes from which the primary was recovered.
+    async fn survivors(&self) -> anyhow::Result<Vec<u64>> {
+        let listed = self.storage.raw().list(&self.folder()).await?;
+        Ok(listed.iter().filter_map(|object| object.name.strip_prefix(SURVIVOR)?.parse().ok()).collect())
     }
 }
 
-/// Keeps the standbys of a cluster that is about to be recovered from being promoted. Fails with [`Succeeded`] if one
-/// was.
+/// Keeps the standbys of a cluster that is about to be recovered from being promoted, and its lost nodes from writing.
+/// Fails with [`Succeeded`] if a standby was promoted, or if one of the lost nodes was recovered too.
 #[boxed]
-pub async fn claim_for_recovery(location: &str, uuid: &str, seal_number: u32) -> anyhow::Result<()> {
-    let claims = Claims { storage: &Storage::open_existing(location)?, primary: uuid };
+pub async fn claim_for_recovery(
+    location: &str,
+    own: &Survey,
+    survivors: &[u64],
+    seal_number: u32,
+) -> anyhow::Result<()> {
+    let claims = Claims { storage: &Storage::open_existing(location)?, primary: &own.uuid };
     if let Some(rival) = claims.rival(Some(&Claim::Recovered)).await? {
         bail!(rival);
     }
-    claims.take_next(seal_number, &Claim::Recovered).await.map(drop)
+    claims.take_next(seal_number, &Claim::Recovered).await?;
+    // Each writes before it looks, so of two recoveries at once, at least one sees the other.
+    claims.storage.raw().write(&claims.survivor_path(own.node_id), Claim::Unsealed.encode()).await?;
+    if let Some(other) = claims.survivors().await?.into_iter().find(|node| !survivors.contains(node)) {
+        claims.storage.raw().delete(&claims.survivor_path(own.node_id)).await.ok();
+        let object = format!("{}/{}", claims.storage, claims.survivor_path(other));
+        bail!(Succeeded { what: format!("{} was recovered from node {other} already", own.uuid), object });
+    }
+    Ok(())
 }
 
 #[cfg(test)]

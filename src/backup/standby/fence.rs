@@ -1,4 +1,4 @@
-//! Seals a primary whose standby was promoted.
+//! Seals a primary whose standby was promoted, and the nodes that a recovery has given up.
 //!
 //! A check waits for the storage as long as a copy does, and one that fails or hangs is a problem in the status. The
 //! system shard's leader checks; the other nodes join in while it cannot.
@@ -10,6 +10,7 @@ use std::time::Duration;
 use anyhow::{anyhow, ensure, Context};
 use everstep_base::periodic;
 use everstep_base::simulation::{self, Safeguard};
+use everstep_cluster::failover::RECOVERED;
 use everstep_cluster::{ReadOnly, Server, SYSTEM_SHARD};
 use statemachine::op::SealShard;
 use tokio::time::{sleep, timeout, Instant};
@@ -42,7 +43,7 @@ impl Fence {
             loop {
                 // A check during an outage says nothing about the rest of it.
                 let had_leader = !self.lacks_leader();
-                let is_checked = (self.check().await && had_leader) || !self.has_standby();
+                let is_checked = (self.check().await && had_leader) || !self.may_have_rival();
                 if is_checked && !self.server.directory.has_lease_ended() {
                     return;
                 }
@@ -79,7 +80,7 @@ impl Fence {
     async fn until_outage(&self) {
         let (directory, mut has_begun) = (&self.server.directory, false);
         while !directory.is_unchecked() || directory.read_only() == Some(ReadOnly::Sealed) {
-            if self.has_standby() && !(has_begun && self.lacks_leader()) {
+            if self.may_have_rival() && !(has_begun && self.lacks_leader()) {
                 directory.stay_checked_for(OUTAGE_MIN);
                 has_begun = true;
             }
@@ -104,6 +105,10 @@ impl Fence {
 
     fn has_standby(&self) -> bool {
         self.server.fencing().has_standby || self.server.fencing_of_others().iter().any(|(_, other)| other.has_standby)
+    }
+
+    fn may_have_rival(&self) -> bool {
+        self.has_standby() || self.server.fencing().rival == RECOVERED
     }
 
     /// Returns true unless another node leads the system shard, and its checks work.
@@ -147,7 +152,7 @@ impl Fence {
         let (access, primary) = (directory.access(), directory.uuid().context("the cluster has no UUID")?);
         let claims = Claims { storage: &self.storage, primary: &primary };
         let had_standby = self.has_standby();
-        let Standbys { has_standby, has_lease, successor } = claims.standbys().await?;
+        let Standbys { has_standby, has_lease, is_recovered, successor } = claims.standbys().await?;
         if let Some(successor) = successor {
             if !access.is_sealed() {
                 tracing::error!(successor, "a standby of this cluster was promoted, so this cluster seals itself");
@@ -155,6 +160,16 @@ impl Fence {
             let sealed = seal(&self.server, SealShard { number: access.seal_number | 1, successor }).await;
             self.server.update_fencing(|own| own.has_standby = true).await;
             return sealed;
+        }
+        if is_recovered != (self.server.fencing().rival == RECOVERED) {
+            // This holds the node back even if the seal finds no quorum.
+            self.server.update_fencing(|own| own.rival = if is_recovered { RECOVERED } else { "" }.into()).await;
+        }
+        if is_recovered {
+            if !access.is_sealed() {
+                tracing::error!("this cluster was recovered from other nodes, so these nodes seal themselves");
+            }
+            return seal(&self.server, SealShard { number: access.seal_number | 1, successor: RECOVERED.into() }).await;
         }
         // A directory that is not mounted is empty, and shows no promotion either.
         ensure!(

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use everstep_cluster::failover::RECOVERED;
 use everstep_cluster::{Failover, RouteError, Server};
 use proto::everstep::admin::v1::{PromoteStandbyRequest, PromoteStandbyResponse};
 use tokio::time::timeout;
@@ -79,6 +80,7 @@ impl Failover for Switch {
     async fn withdraw_seal(&self, number: u32, force: bool) -> Result<(), Status> {
         let why = match timeout(STORAGE_TIMEOUT, self.claim_unsealed(number, force)).await {
             Ok(Ok(None)) => return Ok(()),
+            Ok(Ok(Some(uuid))) if uuid == RECOVERED => "the cluster was recovered without these nodes".into(),
             Ok(Ok(Some(uuid))) => {
                 format!("a standby ({uuid}) was promoted, or is about to be, and gets the later writes")
             }

@@ -13,6 +13,11 @@ use proto::everstep::admin::v1::Survey;
 
 use crate::confirm::Confirm;
 
+const SEALS: &str =
+    "From version 0.4.0 on, they are SEALED if they reach the backup storage: for a drill, remove [backup] first.\n";
+const MAY_WRITE: &str =
+    "Keep the lost nodes off: if they run again and cannot reach this one, both sides can accept writes.\n";
+
 #[derive(clap::Args)]
 pub(super) struct Recover {
     /// Configuration file of the surviving node. The node must be stopped.
@@ -24,6 +29,10 @@ pub(super) struct Recover {
     /// The surveys of all surviving nodes, including this one. Run the command with the same files on each of them.
     #[arg(long, value_name = "FILE", num_args = 1..)]
     with: Vec<PathBuf>,
+    /// The lost nodes that you have powered off or shut out for good. The command cannot tell those on other machines
+    /// from nodes that are only cut off, so it asks about them, and --yes does not answer that.
+    #[arg(long, value_name = "IDS", value_delimiter = ',', conflicts_with = "survey")]
+    fenced: Vec<u64>,
     /// Recover a cluster with a standby although the backup storage cannot say whether that was promoted.
     #[arg(long)]
     ignore_storage: bool,
@@ -57,19 +66,21 @@ impl Recover {
         );
         ensure!(!plan.lost.is_empty(), "all nodes have survived, and need no recovery: start them");
         let connector = Connector::new(Section::for_peers(&config.peer_tls)?.and_then(|section| section.caller));
-        recovery.require_lost(&plan, &Neighbours::new(&config, connector)).await?;
-        self.confirm.ask(&match is_alone {
+        let silent = recovery.require_lost(&plan, &Neighbours::new(&config, connector)).await?;
+        self.require_fenced(&plan.lost, &silent)?;
+        let loss = match is_alone {
             true => warning(node, &plan.lost, &Vec::from_iter(plan.kept.values().map(|kept| kept.last.index))),
             false => warning_for_several(&plan),
-        })?;
+        };
+        self.confirm.ask(&(loss + MAY_WRITE + if config.backup.storage.is_some() { SEALS } else { "" }))?;
         if let Some(storage) = &config.backup.storage {
-            match backup::claim_for_recovery(storage, &recovery.survey().uuid, plan.seal_number).await {
+            match backup::claim_for_recovery(storage, recovery.survey(), &plan.survivors, plan.seal_number).await {
                 Err(error) if error.is::<Succeeded>() => return Err(error),
                 Err(error) if recovery.has_standby()? && !self.ignore_storage => bail!(
                     "cannot check whether the standby was promoted: {error:#}. Try again, or stop the standby and add --ignore-storage"),
                 Err(error) => {
-                    eprintln!("warning: cannot check for a standby in the backup storage: {error:#}");
-                    self.confirm.ask("If a standby was or will be promoted, both clusters will accept writes.\n")?;
+                    eprintln!("warning: cannot record the recovery in the backup storage: {error:#}");
+                    self.confirm.ask("If a standby was or will be promoted, or the lost nodes run again, both clusters accept writes.\n")?;
                 }
                 Ok(()) => {}
             }
@@ -84,6 +95,23 @@ impl Recover {
             "node {node} is now a cluster of its own: remove the other nodes from its `peers`, start it, and add new nodes with `join`"
         ))
     }
+
+    /// Fails unless the operator vouches for each of the `lost` nodes that is `silent`.
+    fn require_fenced(&self, lost: &[u64], silent: &[u64]) -> anyhow::Result<()> {
+        if let Some(other) = self.fenced.iter().find(|node| !lost.contains(node)) {
+            bail!("--fenced names node {other}, which is none of the lost nodes {}", list(lost));
+        }
+        if silent.iter().all(|node| self.fenced.contains(node)) {
+            return Ok(());
+        }
+        let ids = list(silent).replace(' ', "");
+        let risk = format!(
+            "The nodes {ids} do not answer. If they are only cut off, BOTH sides will accept writes.\n\
+             Continue only once they are powered off, or no client or worker can reach them"
+        );
+        ensure!(!self.confirm.yes, "{risk}, and then add --fenced {ids}");
+        self.confirm.ask(&(risk + ".\n"))
+    }
 }
 
 /// Returns the confirmation prompt's warning about the data that a recovery may lose.
@@ -95,7 +123,6 @@ fn warning(node: u64, lost: &[u64], ends: &[u64]) -> String {
          and more if node {node} was down or cut off before.\n\
          The other nodes can never return with their data. If one of them still has its data, compare first: the logs of node {node}\n\
          end at the entries {ends} (system shard, then the data shards). Recover the node whose logs end highest.\n\
-         Make sure that the other nodes are off: if they are only cut off, both sides accept writes.\n\
          The data gets this version's format, which earlier versions may not know.\n"
     )
 }
@@ -103,8 +130,7 @@ fn warning(node: u64, lost: &[u64], ends: &[u64]) -> String {
 fn warning_for_several(plan: &RecoveryPlan) -> String {
     let mut text = format!(
         "The nodes {} will continue without the nodes {}, which can never return with their data.\nEach \
-                 shard keeps its newest replica, and the others are deleted. Later changes are lost.\nMake sure that \
-         the lost nodes are off: if they are only cut off, both sides accept writes.\n",
+                 shard keeps its newest replica, and the others are deleted. Later changes are lost.\n",
         list(&plan.survivors),
         list(&plan.lost)
     );
@@ -139,6 +165,17 @@ fn read(path: &Path) -> anyhow::Result<Survey> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn yes_does_not_vouch_for_silent_nodes() {
+        let is_allowed = |fenced: &[u64]| {
+            let (config, survey, with, ignore_storage) = Default::default();
+            let command =
+                Recover { config, survey, with, ignore_storage, fenced: fenced.into(), confirm: Confirm { yes: true } };
+            command.require_fenced(&[2, 3, 4], &[2, 3]).is_ok()
+        };
+        assert_eq!([&[][..], &[2], &[1, 2, 3], &[3, 2]].map(is_allowed), [false, false, false, true]);
+    }
 
     #[test]
     fn the_warning_names_the_nodes_and_how_far_the_logs_go() {

@@ -251,7 +251,7 @@ fn without_join(status: &ClusterStatusResponse) -> String {
     let found = status.nodes.iter().find(|node| node.names_no_member && status.nodes.len() > 1);
     found.map_or_else(String::new, |node| {
         format!(
-            "\nAdd `join` to the configuration of node {}. Without it, the node could found a new cluster after losing its disk.",
+            "\nAdd `join` to the configuration of node {}. Without it, the node could found a new cluster if its machine is set up anew.",
             node.node_id
         )
     })

@@ -24,6 +24,8 @@ use crate::{Consistency, FetchError, Server, Target, SYSTEM_SHARD};
 
 /// How long a standby may take to apply what the storage has, before that is an error.
 const CATCH_UP_MAX: Duration = Duration::from_secs(15);
+/// The successor of nodes that a recovery has given up.
+pub const RECOVERED: &str = "recovered";
 pub(crate) const UNFINISHED_PROMOTION: &str = "the promotion of this standby is unfinished, and tells the primary to seal itself: \
                                                run `everstep standby promote` again, unless that command is still waiting";
 
@@ -252,6 +254,7 @@ pub fn role(status: &ClusterStatusResponse) -> Option<String> {
     }
     status.sealed.then(|| match status.successor.as_str() {
         "" => "The cluster is sealed, and answers only reads until `everstep cluster unseal`.".into(),
+        RECOVERED => "These nodes are sealed and answer only reads, because their cluster was recovered without them.".into(),
         uuid => format!("The cluster is sealed and answers only reads, because its standby {uuid} was promoted, or is being promoted."),
     })
 }

@@ -181,12 +181,12 @@ impl AdminService {
         let note = match request.undo {
             true if !is_sealed => "it was not sealed",
             true if successor.is_some() => {
-                "a standby has claimed its place; if that was promoted, it runs the same workflows until you seal or stop it"
+                "a standby or a recovery has claimed its place; if that cluster serves, it runs the same workflows until you seal or stop it"
             }
             true if request.force && has_backup => {
                 "a standby that was promoted runs the same workflows; promote no other before it has caught up"
             }
-            false if successor.is_some() => "its standby was promoted already",
+            false if successor.is_some() => "its standby was promoted already, or it was recovered from other nodes",
             false if !has_backup => {
                 "without `backup.storage`, no standby learns of the seal, and `unseal` needs --force"
             }

@@ -6,14 +6,14 @@
 //! alarm. Nodes store the rollbacks that they know, and pass them on.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use everstep_base::periodic;
+use everstep_base::{blocking, clock, periodic};
 use everstep_raft::Origin;
 use everstep_storage::identity::Note;
-use everstep_storage::StoreError;
+use everstep_storage::{truncated, StoreError};
 use parking_lot::Mutex;
 use proto::everstep::admin::v1::{Downtime, Uptime};
 use proto::Message;
@@ -22,6 +22,7 @@ use tokio::sync::Notify;
 use crate::Server;
 
 const WRITE_INTERVAL: Duration = Duration::from_secs(4);
+const PRUNE_INTERVAL: Duration = Duration::from_secs(3600);
 const DOWNTIMES_MAX: usize = 32;
 
 pub(crate) struct Uptimes {
@@ -159,6 +160,17 @@ pub(crate) async fn record_uptime(server: Arc<Server>) {
         if server.directory.peers.nodes().len() > 1 && server.groups.has_data(crate::SYSTEM_SHARD) {
             server.write_uptime().await;
         }
+    }
+}
+
+/// Deletes the copies of replaced entries once they are old. Runs until dropped.
+pub(crate) async fn prune_truncated(data_dir: PathBuf) {
+    loop {
+        let (data_dir, now) = (data_dir.clone(), clock::wall());
+        if let Ok(Err(error)) = blocking::spawn(move || truncated::prune(&data_dir, now)).await {
+            tracing::warn!(%error, "cannot delete old copies of replaced entries");
+        }
+        tokio::time::sleep(PRUNE_INTERVAL).await;
     }
 }
 

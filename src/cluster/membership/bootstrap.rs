@@ -27,7 +27,7 @@ use statemachine::split::layout;
 use statemachine::{op, state, tables, Format, Rule};
 use tokio::time::{sleep, timeout, Instant};
 
-use super::{founding, origin, replicas, Admission};
+use super::{founding, member_file, origin, replicas, Admission};
 use crate::admin::{access, time_zones};
 use crate::{health, RouteError, Server, Target, SYSTEM_SHARD};
 
@@ -44,6 +44,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 pub struct Bootstrap {
     pub cluster_id: String,
     pub data_dir: PathBuf,
+    /// Where a node without other `peers` and without `join` records that its cluster has grown.
+    pub member_file: Option<PathBuf>,
     /// Number of data shards of a new cluster. An existing cluster keeps its number.
     pub data_shards: u32,
     /// The founding nodes of a new cluster. Empty when joining an existing cluster.
@@ -88,6 +90,11 @@ pub async fn bootstrap(server: &Arc<Server>, plan: &Bootstrap) -> Result<(), Boo
         server.write_uptime().await;
     }
     server.tasks.spawn("uptime", health::rollback::record_uptime(server.clone()));
+    server.tasks.spawn("replaced entries", health::rollback::prune_truncated(plan.data_dir.clone()));
+    if let Some(path) = plan.member_file.clone().filter(|_| server.metadata.names_no_member) {
+        member_file::check(server, &path)?;
+        server.tasks.spawn("member file", member_file::keep(server.clone(), path));
+    }
     // The admission check must finish before any local replica can vote.
     let plan = &check_admission(server, plan, earlier).await?;
     if !plan.join.is_empty() && !origin::has_joined(server).await? {
@@ -459,6 +466,7 @@ mod tests {
         Bootstrap {
             cluster_id: "blue".into(),
             data_dir: PathBuf::new(),
+            member_file: None,
             data_shards: 3,
             voters: voters.iter().copied().collect(),
             join: Vec::new(),

@@ -7,7 +7,8 @@
 //! A restored cluster, or one that an earlier version founded, has no such record. There the node first has its
 //! incarnation committed, by a quorum that does not include it.
 //!
-//! A node without `peers` has nobody to ask. If its cluster had grown, the other members call it, and so it listens first.
+//! A node without `peers` has nobody to ask. If its cluster had grown, its `member_file` says so. That file may be lost
+//! too, so the node also listens for a call from another member.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

@@ -25,6 +25,7 @@ mod goal;
 mod handshake;
 mod join;
 pub mod lifecycle;
+mod member_file;
 mod origin;
 mod pacing;
 mod plan;

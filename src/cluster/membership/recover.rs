@@ -87,21 +87,24 @@ impl Recovery {
     }
 
     /// Fails if a node that the plan takes for lost still runs in this cluster, because both sides could then accept writes.
-    pub async fn require_lost(&self, plan: &RecoveryPlan, neighbours: &Neighbours) -> Result<(), BootstrapError> {
+    /// Returns the lost nodes that may only be cut off, which the operator must fence.
+    pub async fn require_lost(&self, plan: &RecoveryPlan, neighbours: &Neighbours) -> Result<Vec<u64>, BootstrapError> {
+        let refuse = |why: String| Err(BootstrapError::Refused(why));
         let nodes = tables::nodes(&self.replicas[&SYSTEM_SHARD].rows())?;
-        let lost = nodes.iter().filter(|node| plan.lost.contains(&node.node_id));
-        let answers = join_all(lost.map(|node| neighbours.greet(&node.peer_address, self.survey.node_id))).await;
-        match answers
-            .iter()
-            .flatten()
-            .find(|answer| Origin::parse(&answer.origin).uuid.as_ref() == Some(&self.survey.uuid))
-        {
-            Some(answer) => Err(BootstrapError::Refused(format!(
-                "node {} is not lost, but running: stop it, and add its survey if it shall stay",
-                answer.node_id
-            ))),
-            None => Ok(()),
+        let asked = nodes.iter().filter(|node| plan.lost.contains(&node.node_id)).map(|node| async move {
+            let address = &node.peer_address;
+            (node.node_id, tokio::join!(neighbours.greet(address, self.survey.node_id), neighbours.is_stopped(address)))
+        });
+        let mut silent = plan.lost.clone();
+        for (node, (answer, is_stopped)) in join_all(asked).await {
+            if answer.as_ref().is_some_and(|its| Origin::parse(&its.origin).uuid.as_ref() == Some(&self.survey.uuid)) {
+                return refuse(format!(
+                    "node {node} is not lost, but running: stop it, and add its survey if it shall stay"
+                ));
+            }
+            silent.retain(|other| *other != node || !is_stopped);
         }
+        Ok(silent)
     }
 
     /// Plans the recovery from the surveys of all surviving nodes, or from this node alone if there are none.

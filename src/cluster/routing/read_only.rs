@@ -55,7 +55,7 @@ impl ReadOnly {
             }
             Self::Unchecked => "the cluster waits for its backup storage to say whether a standby was promoted",
             Self::Standby => "the cluster is a standby, and answers only reads until it is promoted",
-            Self::Sealed => "the cluster is sealed for a switch to its standby, and answers only reads",
+            Self::Sealed => "the cluster is sealed for a switch to its standby or after a recovery, and answers only reads",
         }
     }
 

@@ -222,7 +222,8 @@ async fn a_recovery_and_a_promotion_exclude_each_other() {
     let standby = standby_of(&primary, site(directory.path(), "standby")).await;
     let uuid = primary.router().directory.uuid().expect("it has one");
     primary.shutdown().await;
-    let recover = async || claim_for_recovery(&storage.to_string_lossy(), &uuid, 0).await;
+    let own = proto::everstep::admin::v1::Survey { node_id: 1, uuid: uuid.clone(), ..Default::default() };
+    let recover = async || claim_for_recovery(&storage.to_string_lossy(), &own, &[1], 0).await;
     for _ in 0..2 {
         recover().await.expect("no standby was promoted");
     }

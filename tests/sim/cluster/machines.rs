@@ -64,6 +64,10 @@ pub fn data_dir(node: u64) -> PathBuf {
     root().join(node.to_string())
 }
 
+pub fn member_file(node: u64) -> PathBuf {
+    data_dir(node).with_extension("member")
+}
+
 pub fn remove(folder: &Path) {
     if folder.exists() {
         fs_err::remove_dir_all(folder).expect("a folder of the run can be removed");
@@ -83,6 +87,15 @@ pub fn copy(from: &Path, to: &Path) {
             // RocksDB deletes obsolete files in the background.
             assert_eq!(error.kind(), ErrorKind::NotFound, "{error}");
         }
+    }
+}
+
+/// Copies a folder that is in use. RocksDB's threads may flush or compact meanwhile, and a copy that spans such a step is
+/// none that a crash could leave.
+pub fn copy_at_rest(from: &Path, to: &Path) {
+    let mut copied = None;
+    while copied.replace(file_sizes(from)) != copied {
+        copy(from, to);
     }
 }
 
@@ -155,7 +168,8 @@ fn boot(number: u64) -> Process {
 fn start(config: Config) -> Process {
     world::note(format!("n{} starts", config.node_id));
     let process = boot(config.node_id);
-    let node = everstep_node::run(config, process.stop.clone());
+    let member_file = Some(member_file(config.node_id));
+    let node = everstep_node::run(config, member_file, process.stop.clone());
     process.runtime.spawn(async {
         let why = node.await.err().map(|error| format!("{error:#}"));
         world::with(|world| world.end_process(why));
@@ -170,11 +184,7 @@ fn kill(node: u64, process: Process) {
     world::with(|world| (world.current, world.machine(node).is_running) = (node, false));
     // RocksDB flushes when it is closed, so the files are saved before.
     let (state, saved) = (data_dir(node).join("state"), root().join("saved"));
-    // Its threads may flush or compact meanwhile, and a copy that spans such a step is none that a crash could leave.
-    let mut copied = None;
-    while copied.replace(file_sizes(&state)) != copied {
-        copy(&state, &saved);
-    }
+    copy_at_rest(&state, &saved);
     drop(process);
     copy(&saved, &state);
 }

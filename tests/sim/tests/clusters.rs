@@ -48,6 +48,21 @@ fn a_write_acknowledged_just_before_a_crash_outlasts_an_old_image() {
 }
 
 #[test]
+fn the_only_copy_of_a_forgotten_write_is_kept() {
+    passes(&["37"], "faults");
+}
+
+#[test]
+fn an_emptied_first_node_founds_no_second_cluster() {
+    passes(&["46"], "replacements");
+}
+
+#[test]
+fn nodes_that_a_recovery_gives_up_do_not_write() {
+    passes(&["49"], "recoveries");
+}
+
+#[test]
 fn one_cluster_writes_after_a_failover() {
     passes(&["8"], "signals");
 }

@@ -2,19 +2,22 @@
 
 use std::time::Duration;
 
-use everstep_backup::{RestoreOptions, Storage};
-use everstep_cluster::{failover, problems};
+use everstep_backup::{claim_for_recovery, RestoreOptions, Storage};
+use everstep_base::tls::Connector;
+use everstep_cluster::lifecycle::Neighbours;
+use everstep_cluster::{failover, problems, Recovery};
 use futures::future::join_all;
 use proto::everstep::admin::v1::{PromoteStandbyRequest, PromoteStandbyResponse, SealClusterRequest};
 use statemachine::testing::harness::START;
 use tokio::time::{sleep, timeout};
 
-use crate::faults::{self, BucketFault, Fault};
+use super::mishaps::backup_catches_up;
+use crate::faults::{self, BucketFault, Fault, LinkFault};
 use crate::load::{self, Load};
 use crate::operator::{admin, bring_up, eventually, seconds, status, within};
 use crate::site::Site;
 use crate::workers::client;
-use crate::world::{self, percent, pick, require};
+use crate::world::{self, percent, pick, require, OUTSIDE};
 use crate::{bucket, checks, machines};
 
 /// By this much a shard's time can be ahead of the clients'.
@@ -248,4 +251,49 @@ async fn beside_a_restored_primary(primary: &Site, standby: &Site) {
     require(writes(primary).await && !writes(standby).await, "safety", || {
         "the restored primary is not the writer".into()
     });
+}
+
+/// An operator recovers one node while the others are only cut off, and says that they are fenced.
+pub async fn recovered_beside_a_majority() {
+    let mut site = Site::new(1..=3, Some(1));
+    bring_up(&site).await;
+    backup_catches_up().await;
+    faults::inject([Fault::Killed(1)]).await;
+    let config = site.config(1);
+    let recovery = Recovery::open(&config.data_dir, 1, &config.cluster_id).expect("it is stopped");
+    let (plan, neighbours) =
+        (recovery.plan(Vec::new()).expect("it has all shards"), Neighbours::new(&config, Connector::new(None)));
+    let silent = async || recovery.require_lost(&plan, &neighbours).await.ok();
+    require(silent().await.is_none(), "safety", || "nodes that answer are taken for lost".into());
+    faults::inject([2, 3].map(|node| Fault::Link(OUTSIDE, node, LinkFault::Firewall))).await;
+    require(silent().await == Some(vec![2, 3]), "safety", || "silent nodes are taken for stopped".into());
+    faults::heal();
+    site.nodes.remove(0);
+    require(writes(&site).await, "progress", || "a refused recovery has stopped the others".into());
+    let are_down = percent(50);
+    faults::inject([2, 3].into_iter().filter(|_| are_down).map(faults::crash)).await;
+    claim_for_recovery(bucket::LOCATION, recovery.survey(), &plan.survivors, plan.seal_number)
+        .await
+        .expect("the bucket works");
+    if are_down {
+        let second = Recovery::open(&machines::data_dir(2), 2, &config.cluster_id).expect("it is stopped");
+        let plan = second.plan(Vec::new()).expect("it has all shards");
+        let is_refused =
+            claim_for_recovery(bucket::LOCATION, second.survey(), &plan.survivors, plan.seal_number).await.is_err();
+        require(is_refused, "safety", || "two nodes are recovered, each by itself".into());
+    }
+    world::count("recoveries");
+    seconds(3).await;
+    faults::heal();
+    site.start_all().await;
+    for _ in 0..3 {
+        require(!writes(&site).await, "safety", || "the lost nodes write beside their recovered cluster".into());
+    }
+    let unseal =
+        async |force| within(60, admin(2).seal_cluster(SealClusterRequest { undo: true, force })).await.is_ok();
+    require([unseal(false).await, unseal(true).await] == [false, true], "safety", || {
+        "unsealing ignores --force".into()
+    });
+    seconds(5).await;
+    require(writes(&site).await, "progress", || "a canceled recovery keeps the cluster sealed".into());
 }

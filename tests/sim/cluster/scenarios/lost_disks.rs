@@ -1,5 +1,6 @@
 //! Changing majorities of the nodes run, and between two of them one node's disk forgets.
 
+use everstep_storage::truncated;
 use tokio::time::sleep;
 
 use crate::faults::Fault;
@@ -51,24 +52,31 @@ pub async fn emptied() {
     checks::safety(&site, &load).await;
 }
 
-/// The node from which the cluster has grown loses its disk. Its configuration names no other node.
+/// The node from which the cluster has grown loses its disk. Its configuration names no other node, so only its member
+/// file or a member's call can stop it.
 pub async fn emptied_first_node() {
     let mut site = Site::new(1..=1, None);
+    let image = data_dir(1).with_extension("image");
+    bring_up(&site).await;
+    machines::copy_at_rest(&data_dir(1), &image);
     site.nodes.extend([2, 3]);
     bring_up(&site).await;
     let load = Load::start(&site.nodes, 300);
     let are_all_down = percent(50);
-    load.pause.set(if are_all_down { 0 } else { 300 });
     seconds(2).await;
     faults::inject((1..=if are_all_down { 3 } else { 1 }).map(faults::crash)).await;
     faults::heal();
     sleep(world::up_to(30_000)).await;
     machines::remove(&data_dir(1));
+    if !are_all_down {
+        fs_err::remove_file(machines::member_file(1)).expect("the node has written it");
+    } else if percent(50) {
+        machines::copy(&image, &data_dir(1));
+    }
     site.start(1).await;
     seconds(10).await;
-    site.start_all().await;
-    seconds(10).await;
     require(exit_of(1).is_some(), "safety", || "the emptied node has founded another cluster".into());
+    site.start_all().await;
     operator::replace(&mut site, 1).await;
     bring_up(&site).await;
     checks::safety(&site, &load).await;
@@ -168,4 +176,38 @@ pub async fn last_write_set_back() {
     require(started.is_err() || has_stopped, "safety", || {
         format!("the last write is lost in silence; exits: {exits:?}")
     });
+}
+
+/// Two nodes lose power just after a write, and one disk forgets only that write, which looks like a crash. The other node
+/// must keep its copy.
+pub async fn last_write_forgotten() {
+    let site = Site::new(1..=3, None);
+    bring_up(&site).await;
+    let load = Load::start(&site.nodes, 0);
+    seconds(10).await;
+    let (keeper, forgetful, absent) = pick(&[(1, 2, 3), (2, 3, 1), (3, 1, 2)]);
+    faults::inject([Fault::PoweredOff(absent)]).await;
+    seconds(10).await;
+    let image = data_dir(forgetful).with_extension("image");
+    machines::copy_at_rest(&data_dir(forgetful), &image);
+    let started = load::start_order(client(keeper), "the-last-order", "nobody").await;
+    require(started.is_ok(), "progress", || format!("two of three nodes answer {started:?}"));
+    faults::inject([keeper, forgetful].map(Fault::PoweredOff)).await;
+    faults::heal();
+    machines::copy(&image, &data_dir(forgetful));
+    for node in [forgetful, absent] {
+        site.start(node).await;
+    }
+    // With load, the returning node may need a snapshot.
+    load.pause.set(pick(&[0, 200]));
+    seconds(15).await;
+    site.start(keeper).await;
+    seconds(10).await;
+    let files = truncated::files(&data_dir(keeper)).expect("the folder can be read");
+    let mut entries = truncated::Entries::new();
+    files.iter().for_each(|(_, path)| truncated::read(path, &mut entries).expect("the file is whole"));
+    let is_kept = entries.values().any(|entry| String::from_utf8_lossy(&entry.payload).contains("the-last-order"));
+    world::count(if is_kept { "writes set aside" } else { "nodes that stopped" });
+    let has_stopped = exit_of(keeper).is_some_and(|why| why.contains("only copy"));
+    require(is_kept || has_stopped, "safety", || "the only copy of the last write is gone".into());
 }

@@ -63,7 +63,9 @@ pub async fn of_seed(seed: u64) {
         6 if seed % 50 == 46 => lost_disks::emptied_first_node().await,
         6 => lost_disks::emptied().await,
         7 if seed % 50 == 47 => lost_disks::last_write_set_back().await,
+        7 if seed % 50 == 37 => lost_disks::last_write_forgotten().await,
         7 => lost_disks::set_back().await,
+        9 if seed % 50 == 49 => failover::recovered_beside_a_majority().await,
         _ => failover::run().await,
     }
 }

@@ -1,0 +1,68 @@
+//! Keeps the node from which a cluster has grown from founding a second one after it has lost its data directory.
+//!
+//! Its configuration names no other node, so with an empty directory it looks like a new installation. While its cluster
+//! has other members, it therefore keeps a file outside that directory.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use everstep_base::blocking;
+use everstep_base::simulation::{self, Safeguard};
+use everstep_storage::identity::{self, Note};
+use everstep_storage::StoreError;
+use tokio::time::sleep;
+
+use super::bootstrap::BootstrapError;
+use crate::Server;
+
+const RETRY_DELAY: Duration = Duration::from_secs(10);
+
+/// Fails if the node has the file, and its data is gone or older. A restored or recovered cluster has another UUID.
+pub(super) fn check(server: &Server, path: &Path) -> Result<(), BootstrapError> {
+    let Some(text) = identity::read_marker(path)? else { return Ok(()) };
+    let has_grown = Note::Grown.read(server.data_dir())?.is_some_and(|text| text == "true");
+    let is_whole = server.directory.uuid().is_some_and(|uuid| has_grown || !text.contains(&uuid));
+    if is_whole || simulation::omits(Safeguard::FoundersRecord) {
+        return Ok(());
+    }
+    Err(BootstrapError::Refused(format!(
+        "this node was a member of a cluster with other nodes, but its data directory is empty or an older image: check \
+         data_dir, or start with another node_id, a new data_dir and `join`. If that cluster is gone for good, delete {}",
+        path.display()
+    )))
+}
+
+/// Runs until dropped.
+pub(super) async fn keep(server: Arc<Server>, path: PathBuf) {
+    // After a crash the rows may be older than the file, so only a node that has seen the others leave deletes it.
+    let (mut changed, mut recorded, mut has_warned) = (server.directory.row_versions.watch_cluster(), None, false);
+    loop {
+        let grown = server.directory.uuid().filter(|_| server.directory.rows().nodes.len() > 1);
+        if grown == recorded {
+            changed.changed().await.expect("the server has the sender");
+            continue;
+        }
+        let (data_dir, path, uuid) = (server.data_dir().to_owned(), path.clone(), grown.clone());
+        if let Ok(Err(error)) = blocking::spawn(move || record(&data_dir, &path, uuid)).await {
+            if !std::mem::replace(&mut has_warned, true) {
+                tracing::warn!(%error, "cannot write the member file: add `join` to the configuration, or see --member-file");
+            }
+            sleep(RETRY_DELAY).await;
+        } else {
+            recorded = grown;
+        }
+    }
+}
+
+/// Records the UUID of a grown cluster, or that the node is alone again. The file never exists without the note.
+fn record(data_dir: &Path, path: &Path, uuid: Option<String>) -> Result<(), StoreError> {
+    let Some(uuid) = uuid else {
+        identity::set_marker(path, None)?;
+        return Note::Grown.write(data_dir, "false");
+    };
+    Note::Grown.write(data_dir, "true")?;
+    let text =
+        format!("The cluster {uuid} has other members. While this file exists, this node founds no new cluster.");
+    identity::set_marker(path, Some(&text))
+}
