@@ -2,22 +2,19 @@
 
 use everstep_reads::requests::InTime;
 use proto::Message;
-use statemachine::archive::{day_of, Entry, Settled, Stub};
+use statemachine::archive::{day_of, Settled, Stub};
 use statemachine::tables::{self, WaitingKey};
 use statemachine::{visibility, Fault, Kv};
 
+use crate::new_file::{settled, NewFile};
 use crate::record;
-use crate::runs_file::digest;
 
 /// Maximum number of runs in a file. A list reads the entries of a whole file at once.
 const RUNS_MAX: usize = 20_000;
 
 #[derive(Default)]
 pub(crate) struct Gathered {
-    pub(crate) entries: Vec<Entry>,
-    pub(crate) records: Vec<u8>,
-    /// The runs of the entries. Their stubs lack the file, and their offsets count from the first record.
-    pub(crate) archived: Vec<Settled>,
+    pub(crate) file: NewFile,
     /// The runs that were deleted, or whose namespace archives no more.
     pub(crate) released: Vec<Settled>,
     /// Why some run could not be read. It goes on waiting.
@@ -26,18 +23,13 @@ pub(crate) struct Gathered {
     pub(crate) next: Option<WaitingKey>,
 }
 
-fn settled(key: WaitingKey, stub: Stub) -> Settled {
-    let stub = Some(Stub { close_time: key.close_time, ..stub });
-    Settled { slot: key.run.slot.into(), run: key.run.run.to_vec().into(), stub, ..Default::default() }
-}
-
 /// Reads the runs of one namespace and day, from `first` on, until the file has about `bytes_max`.
 pub(crate) fn gather(kv: &dyn Kv, first: WaitingKey, bytes_max: usize, in_time: InTime<'_>) -> Result<Gathered, Fault> {
     let archives = tables::namespace_here(kv, &tables::id_text(&first.namespace))?.archives;
     let (mut gathered, mut plain, mut encoder) = (Gathered::default(), Vec::new(), snap::raw::Encoder::new());
     let mut entry_bytes = 0;
     for (count, (key, waiting)) in first.page(kv, RUNS_MAX + 1)?.into_iter().enumerate() {
-        let is_full = count == RUNS_MAX || gathered.records.len() >= bytes_max || entry_bytes >= bytes_max / 4;
+        let is_full = count == RUNS_MAX || gathered.file.records.len() >= bytes_max || entry_bytes >= bytes_max / 4;
         if is_full || day_of(key.close_time) != day_of(first.close_time) || count > 0 && !in_time() {
             gathered.next = Some(key);
             break;
@@ -56,14 +48,9 @@ pub(crate) fn gather(kv: &dyn Kv, first: WaitingKey, bytes_max: usize, in_time: 
                 continue;
             }
         };
-        let (offset, bytes, digest) = (gathered.records.len() as u64, record.len() as u64, digest(&record));
-        let stub = Stub { offset, bytes, plain_bytes: plain.len() as u64, digest: digest.clone(), ..Stub::default() };
-        let workflow_hash = tables::workflow_hash(&run.workflow_id).to_vec().into();
-        gathered.archived.push(Settled { workflow_hash, ..settled(key, stub) });
         let info = visibility::info_with_priority(&run).encode_to_vec();
         entry_bytes += info.len();
-        gathered.entries.push(Entry { info: info.into(), bytes, digest });
-        gathered.records.extend_from_slice(&record);
+        gathered.file.add(key, &run.workflow_id, info.into(), &record);
     }
     Ok(gathered)
 }

@@ -1,5 +1,5 @@
-//! What can be done about a file of runs that is missing or damaged: upload again what the cluster still has, and give up
-//! the rest.
+//! What can be done about a file of runs that is missing or damaged: save what the storage or the cluster still has, and
+//! give up the rest.
 
 use chrono::{DateTime, SecondsFormat};
 use everstep_base::clock;
@@ -14,8 +14,24 @@ use crate::{Archive, ArchiveError};
 const REQUEUE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(120);
 
 impl Archive {
+    /// Returns the number of runs that are in a new file now, or wait for one.
+    pub(crate) async fn save_runs(&self, folders: &Folders<'_>, file: &File) -> Result<u64, ArchiveError> {
+        Ok(self.salvage(folders, file).await? + self.requeue(folders, file).await?)
+    }
+
+    /// Fails if runs of a file that was given up can be saved. A restore can bring back stubs that name it.
+    pub(crate) async fn check_given_up(&self, folders: &Folders<'_>, file: &File) -> Result<(), ArchiveError> {
+        let path = folders.path(&folders.runs(file.id.unwrap_or_default()));
+        match self.find_records(folders, file).await?.workflow_ids.len() {
+            0 => Ok(()),
+            runs => {
+                Err(ArchiveError::Damaged(format!("{path} was given up, but `--repair` can save {runs} of its runs")))
+            }
+        }
+    }
+
     /// Makes those of a file's runs wait for the archive again that the cluster still has. Returns their number.
-    pub(crate) async fn requeue(&self, folders: &Folders<'_>, file: &File) -> Result<u64, ArchiveError> {
+    async fn requeue(&self, folders: &Folders<'_>, file: &File) -> Result<u64, ArchiveError> {
         let path = folders.path(&folders.runs(file.id.unwrap_or_default()));
         if let Some(config) = folders.namespace.config.as_ref().filter(|config| !settings::is_enabled(config)) {
             if clock::now() - file.last_close_time > nanos_or_zero(config.workflow_execution_retention_ttl.as_ref()) {

@@ -146,7 +146,7 @@ impl Head {
         Ok(Encoded { runs: runs.into(), index })
     }
 
-    fn erase(&mut self, records: &mut [u8], run_ids: &BTreeSet<String>) {
+    pub(crate) fn erase(&mut self, records: &mut [u8], run_ids: &BTreeSet<String>) {
         let mut start = 0;
         for entry in &mut self.contents.entries {
             let record = start..start + entry.bytes as usize;

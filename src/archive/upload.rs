@@ -4,10 +4,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use everstep_base::{blocking, boxed};
+use everstep_base::boxed;
 use everstep_cluster::{RouteError, Target};
 use everstep_reads::requests::Cost;
-use statemachine::archive::{day_of, op, to_op, Contents, File, FileId, Settle, Settled};
+use statemachine::archive::{op, to_op, File, Settle, Settled};
 use statemachine::tables::{self, WaitingKey};
 use statemachine::time::SECOND;
 use statemachine::{Kv, Reject};
@@ -15,8 +15,7 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout, Instant};
 
 use crate::gather::{gather, Gathered};
-use crate::runs_file::{Encoded, Head};
-use crate::{flush, Archive, ArchiveError, CALL_TIMEOUT};
+use crate::{flush, new_file, Archive, ArchiveError, CALL_TIMEOUT};
 
 /// Number of runs in one op.
 const PAGE_RUNS: usize = 256;
@@ -139,50 +138,23 @@ impl Archive {
 
     /// Writes the file and its index, and only then tells the shard.
     async fn store(&self, shard: u32, namespace_id: &str, gathered: Gathered) -> Result<(), ArchiveError> {
-        let Gathered { entries, records, mut archived, released, .. } = gathered;
-        self.settle(shard, namespace_id, None, &released).await?;
-        let close_time = |run: Option<&Settled>| Some(run?.stub.as_ref()?.close_time);
-        let Some((first_close_time, last_close_time)) = close_time(archived.first()).zip(close_time(archived.last()))
-        else {
+        self.settle(shard, namespace_id, None, &gathered.released).await?;
+        if gathered.file.runs.is_empty() {
             return Ok(());
-        };
+        }
         let system = self.router.read(Target::System, Instant::now() + CALL_TIMEOUT).await?;
         let namespace =
             tables::namespace(&system, namespace_id)?.ok_or_else(|| Reject::namespace_not_found(namespace_id))?;
         drop(system);
-        let (folders, id) =
-            (self.folders(&namespace)?, FileId { day: day_of(first_close_time), number: rand::random() });
+        let folders = self.folders(&namespace)?;
         folders.check_marker().await?;
-        let mut head = Head { contents: Contents { entries, ..Default::default() }, bytes: 0 };
-        let Encoded { runs, index } = blocking::in_place(|| head.encode(&folders, id, &records))?;
-        drop(records);
+        let (encoded, file, archived) = gathered.file.encode(&folders).await?;
         // A former leader must not add a file that an erasure has not waited for.
         self.router.read(Target::Shard(shard), Instant::now() + CALL_TIMEOUT).await?;
         if !self.router.directory.leads(shard) {
             return Err(RouteError::Unavailable { why: "another node leads it".into() }.into());
         }
-        // An erasure finds a run by the table of contents, so no index is written before it.
-        folders.storage.write(&folders.runs(id), runs).await?;
-        if let Err(error) = folders.storage.write_plain(&folders.index(id), index).await {
-            // Each attempt has a file of its own, and a lasting fault would pile them up.
-            let taken_back = async {
-                folders.storage.delete(&folders.index(id)).await?;
-                folders.storage.delete(&folders.runs(id)).await
-            };
-            taken_back.await.unwrap_or_else(|error| tracing::debug!(%error, "cannot take an upload back"));
-            return Err(error.into());
-        }
-        for stub in archived.iter_mut().filter_map(|run| run.stub.as_mut()) {
-            (stub.file, stub.offset) = (id.number, head.bytes + stub.offset);
-        }
-        let file = File {
-            id: Some(id),
-            first_close_time,
-            last_close_time,
-            runs: archived.len() as u32,
-            digest: head.digest(),
-        };
-        drop(head);
+        new_file::write(&folders, file.id.unwrap_or_default(), encoded).await?;
         self.settle(shard, namespace_id, Some(file), &archived).await?;
         metrics::counter!("everstep_archived_runs_total").increment(archived.len() as u64);
         Ok(())

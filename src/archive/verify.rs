@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 use everstep_base::{blocking, boxed};
 use statemachine::archive::{VerifyArchiveRequest, VerifyArchiveResponse};
 use statemachine::state::Namespace;
+use statemachine::Reject;
 
-use crate::folders::{given_up, Folders};
+use crate::folders::{given_up, Folders, RUNS};
 use crate::runs_file::{again_if_damaged, digest, info, is_among, Head};
 use crate::walk::{Found, Walk};
 use crate::{lost, Archive, ArchiveError};
@@ -22,10 +23,19 @@ impl Archive {
         request: VerifyArchiveRequest,
     ) -> Result<VerifyArchiveResponse, ArchiveError> {
         let (folders, _maintaining) = (self.folders(namespace)?, self.maintaining.lock().await);
-        match request.repair {
-            true => folders.storage.prepare_writes().await?,
-            false => folders.storage.check_key_object().await?,
+        if let Some(name) = request
+            .give_up
+            .iter()
+            .find(|name| !name.starts_with(&folders.path(&folders.of_runs)) || !name.ends_with(RUNS))
+        {
+            let why =
+                format!("{name:?} is no file of histories in this archive: give its whole name, as `verify` prints it");
+            return Err(Reject::invalid_argument(why).into());
         }
+        if request.repair {
+            folders.storage.prepare_writes().await?;
+        }
+        folders.storage.check_key_object().await?;
         let mut walk = Walk::new(self, &folders, request.cursor.clone().unwrap_or_default(), request.first_day).await?;
         let mut response = VerifyArchiveResponse::default();
         while let Some(found) = walk.next().await? {
@@ -38,9 +48,12 @@ impl Archive {
             }
             response.files += 1;
         }
-        // A restore can bring back stubs that name a file which was given up later.
-        for row in walk.given_up.iter().filter_map(|file| file.row.as_ref()).filter(|_| request.repair) {
-            match self.requeue(&folders, row).await {
+        for row in Vec::from_iter(walk.given_up.iter().filter_map(|file| file.row.as_ref())) {
+            let saved = match request.repair {
+                true => self.save_runs(&folders, row).await,
+                false => self.check_given_up(&folders, row).await.map(|()| 0),
+            };
+            match saved {
                 Ok(runs) => response.requeued += runs,
                 Err(error) => response.problems.push(error.into_problem()?),
             }
@@ -73,10 +86,10 @@ impl Archive {
         let head = match (again_if_damaged(|| check_runs(folders, found)).await, &found.row) {
             (Err(ArchiveError::Damaged(problem)), Some(row)) => {
                 let advice = if repair {
-                    response.requeued += self.requeue(folders, row).await?;
+                    response.requeued += self.save_runs(folders, row).await?;
                     "put a copy back, or see `--give-up`"
                 } else {
-                    "`--repair` saves the runs that the cluster still has"
+                    "run `--repair` to save what is left of it, and then put a copy back, or see `--give-up`"
                 };
                 return Err(ArchiveError::Damaged(format!("{problem} ({}); {advice}", lost::describe(row))));
             }
@@ -108,11 +121,11 @@ impl Archive {
         if folders.has_runs(found.id).await? {
             let path = folders.path(&folders.runs(found.id));
             return Err(ArchiveError::Damaged(format!(
-                "{path} is not missing, so it is not given up; move it away first"
+                "{path} is not missing, so it is not given up; run `--repair`, and move it away first"
             )));
         }
         if let Some(row) = &found.row {
-            response.requeued += self.requeue(folders, row).await?;
+            response.requeued += self.save_runs(folders, row).await?;
         }
         lost::give_up(folders, found.id).await?;
         response.repaired += 1;

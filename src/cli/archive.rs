@@ -48,11 +48,11 @@ enum Command {
         #[command(flatten)]
         since: Since,
         /// Write missing or changed Parquet files again, complete interrupted erasures, and upload again those runs of a
-        /// missing or damaged file that the cluster still has.
+        /// missing or damaged file that the storage or the cluster still has.
         #[arg(long)]
         repair: bool,
         /// Give up a missing file, by the name that this command prints: lists and the index go on without those of its runs
-        /// that the cluster no longer has.
+        /// that could not be saved. Run --repair before you move a damaged file away.
         #[arg(long, value_name = "FILE")]
         give_up: Vec<String>,
         #[command(flatten)]
@@ -213,8 +213,11 @@ impl Client {
             ),
         };
         text += &if repaired > 0 { format!("Repaired {}.\n", counted(repaired, "file")) } else { String::new() };
+        if !request.give_up.is_empty() {
+            text += "The runs of a file that is given up are LOST, unless they were uploaded again.\n";
+        }
         if requeued > 0 {
-            self.flush(false)
+            self.flush(true)
                 .await
                 .context("the runs of lost files stay in the cluster until they are uploaded again")?;
             text += &format!("Uploaded {} of lost files again.\n", counted(requeued, "run"));
@@ -273,7 +276,7 @@ impl Client {
         );
         let not_found =
             Vec::from_iter(request.workflow_ids.iter().filter(|id| !erased.values().any(|found| found == *id)));
-        text.extend(not_found.iter().map(|id| format!("Found no archived run of {id:?}.\n")));
+        text.extend(not_found.iter().map(|id| format!("Erased no archived run of {id:?}.\n")));
         text.extend(planned.in_cluster.iter().map(|id| {
             format!("The cluster still has {id:?}: `temporal workflow delete` removes it there, and ends it if it is running.\n")
         }));

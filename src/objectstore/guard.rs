@@ -101,7 +101,12 @@ impl Guard {
         found
     }
 
-    async fn look(&self, raw: &RawStorage, before: Option<State>, may_create: bool) -> anyhow::Result<State> {
+    pub(super) async fn look(
+        &self,
+        raw: &RawStorage,
+        before: Option<State>,
+        may_create: bool,
+    ) -> anyhow::Result<State> {
         let was_plain = matches!(before, Some(State::Plain));
         let known_key = before.and_then(State::into_data_key);
         let open = |object: KeyObject| match known_key.clone().filter(|key| key.id() == object.data_key) {

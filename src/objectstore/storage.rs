@@ -105,10 +105,11 @@ impl Storage {
         self.guard.for_reading(&self.raw).await.map(drop)
     }
 
-    /// Checks the keys anew, so that a lost or damaged key object shows although this process knows the data key.
+    /// Checks the keys as a new process would, so that a lost key object or a removed key shows although this one knows the
+    /// data key.
     #[boxed]
     pub async fn check_key_object(&self) -> anyhow::Result<()> {
-        self.guard.check(&self.raw, false).await.map(drop)
+        self.guard.look(&self.raw, None, false).await.map(drop)
     }
 
     /// Checks the keys anew, and creates the key object if it is due. Writes do this by themselves every few seconds.

@@ -407,6 +407,41 @@ async fn the_runs_of_a_lost_file_are_uploaded_again_unless_they_were_erased() {
 }
 
 #[tokio::test]
+async fn sound_records_are_saved_from_a_damaged_file_and_from_a_second_copy() {
+    let it = Archived::enabled().await;
+    it.close("sound").await;
+    it.close("hit").await;
+    let history = it.history("sound", "").await.expect("a history");
+    it.expire().await;
+    let first = files_below(&it.root(), "runs").remove(0);
+    let whole = fs_err::read(&first).expect("a file");
+    fs_err::write(&first, &whole[..whole.len() - 1]).expect("it is cut");
+    assert!(it.problems(true).await.contains("cut short"));
+    let second = files_below(&it.root(), "runs").into_iter().find(|file| *file != first).expect("a new file");
+    fs_err::write(&first, &whole).expect("it is put back");
+    for file in [second, first] {
+        fs_err::remove_file(&file).expect("it is lost");
+        assert_eq!(it.give_up(&file).await, "");
+    }
+    assert_eq!(it.history("sound", "").await.expect("a history"), history);
+    assert_eq!(refusal(it.history("hit", "").await).0, Code::DataLoss);
+    assert_eq!([it.list("").await.expect("a list"), it.problems(false).await], ["sound", ""]);
+}
+
+#[tokio::test]
+async fn a_run_that_the_archive_has_erased_is_not_uploaded() {
+    let it = Archived::enabled().await;
+    it.close("kept").await;
+    it.flush().await.expect("it is uploaded");
+    let (erased, run_id) =
+        (files_below(&it.root(), "runs").remove(0).with_file_name("erased"), it.close("zqxjv").await);
+    fs_err::create_dir(&erased).and_then(|()| fs_err::write(erased.join(run_id), "")).expect("as before a restore");
+    it.expire().await;
+    assert_eq!((refusal(it.history("zqxjv", "").await).0, it.has_text("ZQXJV")), (Code::NotFound, false));
+    assert_eq!(it.problems(false).await, "");
+}
+
+#[tokio::test]
 async fn a_lost_key_object_is_no_damage_and_is_written_again() {
     let key = tempfile::NamedTempFile::new().expect("a file");
     fs_err::write(key.path(), "0123456789abcdef".repeat(4)).expect("a key");

@@ -54,7 +54,7 @@ pub(super) fn restore_deadline(ctx: &mut Context<'_, '_>, key: WaitingKey, row: 
     }
 }
 
-/// Ends the wait of as many runs as the budget allows. The answer has their number.
+/// Ends the wait of as many runs as the budget allows, or moves their stubs to the file. The answer has their number.
 pub(super) fn settle(ctx: &mut Context<'_, '_>, namespace_id: &str, op: &Settle) -> Decided<answer::Kind> {
     let here = tables::namespace_here(ctx.txn, namespace_id)?;
     let file = op.file.as_ref().filter(|_| here.archival_version != 0 && !here.dropped);
@@ -64,10 +64,18 @@ pub(super) fn settle(ctx: &mut Context<'_, '_>, namespace_id: &str, op: &Settle)
     let handled = paging::each_item(ctx, &op.runs, |ctx, settled| {
         let (run, stub) = parts(settled).ok_or_else(|| Reject::invalid_argument("this is no run of an archive"))?;
         let key = WaitingKey::new(namespace_id, stub.close_time, run);
-        let Some(row) = key.get(ctx.txn)? else { return Ok(()) };
+        let stored =
+            StubKey { namespace_id, workflow: settled.workflow_hash.as_ref().try_into().unwrap_or_default(), run };
+        let Some(row) = key.get(ctx.txn)? else {
+            // A repair has copied the run's record out of a damaged file.
+            let is_moved = |old: &Stub| file.is_some() && old.close_time == stub.close_time && old.file != stub.file;
+            if let Some(old) = stored.get(ctx.txn)?.filter(is_moved) {
+                stored.put(ctx.txn, &Stub { is_deleted: old.is_deleted, ..stub.clone() });
+            }
+            return Ok(());
+        };
         if file.is_some() {
-            let workflow = settled.workflow_hash.as_ref().try_into().unwrap_or_default();
-            StubKey { namespace_id, workflow, run }.put(ctx.txn, &Stub { is_deleted: row.is_deleted, ..stub.clone() });
+            stored.put(ctx.txn, &Stub { is_deleted: row.is_deleted, ..stub.clone() });
         } else if !row.is_deleted {
             if here.archives {
                 return Ok(());
