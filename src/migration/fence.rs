@@ -61,6 +61,17 @@ pub async fn reopen(source: &Server) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Returns the queues that were to be closed, but give out activities.
+pub async fn lifted(source: &Server) -> anyhow::Result<Vec<String>> {
+    let mut lifted = Vec::new();
+    for queue in recorded(source).await? {
+        if limit(source, &queue).await?.rate_limit.is_none_or(|limit| limit.requests_per_second > 0.0) {
+            lifted.push(queue);
+        }
+    }
+    Ok(lifted)
+}
+
 /// Returns a rate limit as it was before any migration closed its queue.
 pub fn unfenced(limit: RateLimitConfig) -> RateLimitUpdate {
     earlier(&limit)

@@ -26,7 +26,7 @@ use super::report::{Problem, Report};
 use super::runs::{self, Described};
 use super::schedules::{self, given_up, Schedule};
 use super::server::Failed;
-use super::{callbacks, endpoints, events, now, settings, standalone, time_of, to_temporal, Migration};
+use super::{callbacks, endpoints, events, fence, now, owner, settings, standalone, time_of, to_temporal, Migration};
 use crate::references::References;
 use crate::settings::Names;
 
@@ -75,12 +75,47 @@ pub async fn all(migration: &Arc<Migration>) -> anyhow::Result<Report> {
     compare_the_rest(migration, phase, &mut report).await?;
     if target.is_everstep() {
         compare_standalone(migration, phase, &mut report).await?;
+        check_owner(migration, phase, &mut report).await?;
     } else if phase != Phase::CopyingClosed {
         standalone::report_unmoved(source, &mut report).await?;
     }
     settings::report_denied(source, &mut report);
     let covered = crate::references::covered(source, &mut report);
-    Ok(report.conclude(format!("The target has everything {covered}."), "The two sides differ in what is named above."))
+    let rest = match phase {
+        Phase::Copying | Phase::CopyingClosed => {
+            " The move is NOT finished: keep the source's namespace, and run `finish`."
+        }
+        Phase::Finished(_) | Phase::Cut(_) => "",
+    };
+    Ok(report.conclude(
+        format!("The target has everything {covered}.{rest}"),
+        format!("The two sides differ in what is named above.{rest}"),
+    ))
+}
+
+/// Reports a source that is closed before the hand-over to an Everstep cluster, or open after it.
+async fn check_owner(migration: &Migration, phase: Phase, report: &mut Report) -> anyhow::Result<()> {
+    let (source, epoch) =
+        (&migration.source, migration.target.migration().await?.namespace.unwrap_or_default().import_epoch);
+    let of_namespace = |reason| Problem::new("namespace", &source.namespace, reason);
+    if phase == Phase::Copying {
+        if owner::successor(source).await? == Some(epoch) {
+            report.problem(of_namespace(
+                "`finish` has begun, but not ended, so neither side may serve: run it again, or `undo`",
+            ));
+        }
+    } else if !owner::may_take_over(migration, epoch).await? {
+        report.problem(of_namespace("the source was reopened or has another target: both may be serving"));
+    } else {
+        for queue in fence::lifted(source).await? {
+            report.problem(Problem::new(
+                "task queue",
+                &queue,
+                "it has no rate limit of 0 at the source, which can run moved activities",
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// What the compared runs refer to.
@@ -167,7 +202,8 @@ fn is_late(migration: &Migration, phase: Phase, started: Option<prost_types::Tim
 fn last_use(activity: &PendingActivityInfo) -> Option<prost_types::Timestamp> {
     /// How late a source may fire a timeout.
     const TIMER_LAG_MAX: i64 = 2 * SECOND;
-    let Some(failure) = &activity.last_failure else { return activity.last_started_time };
+    let latest = time_of(activity.last_started_time).max(time_of(activity.last_heartbeat_time)).max(0);
+    let Some(failure) = &activity.last_failure else { return Some(timestamp(latest)) };
     let (options, ended) =
         (activity.activity_options.clone().unwrap_or_default(), time_of(activity.last_attempt_complete_time));
     let before_end = |timeout: Option<prost_types::Duration>| {
@@ -181,7 +217,7 @@ fn last_use(activity: &PendingActivityInfo) -> Option<prost_types::Timestamp> {
         },
         _ => ended,
     };
-    Some(timestamp(previous.max(time_of(activity.last_started_time)).max(0)))
+    Some(timestamp(previous.max(latest)))
 }
 
 async fn phase(migration: &Migration) -> anyhow::Result<Phase> {

@@ -148,6 +148,9 @@ impl<'s> Watch<'s> {
         } else if let Err(why) = fence::close(self.server, &open).await {
             return self.require_word(&open, why).map(|()| false);
         }
+        eprintln!(
+            "closed the task queues of pending activities; if this command is interrupted, run it again, or `undo`"
+        );
         self.closed.extend(open);
         Ok(true)
     }

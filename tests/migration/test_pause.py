@@ -89,6 +89,7 @@ async def a_closed_queue_keeps_its_own_limit(source, commands):
     await commands.run("import finish")
     assert (await rate_limit(source))[0] == 0
     await commands.run("import undo", "--force", "--yes")
+    assert "both may be serving" in str(await commands.run("import verify", code=1))
     target = await Client.connect(commands.own.address, namespace=source.namespace)
     assert await rate_limit(source) == await rate_limit(target) == (2.5, "the bank")
     assert (await take_activity(source, "orders")).attempt == 1
@@ -125,6 +126,7 @@ async def no_activity_times_out_in_the_wait_without_consent(source, commands):
     assert "--let-activities-time-out" in " ".join((await commands.run("import check"))["notes"])
     assert 'the workflow "order" would time out' in await commands.run("import finish", code=1)
     await waits_for_the_worker(commands, "--let-activities-time-out")
+    assert "has begun, but not ended" in str(await commands.run("import verify", code=1))
 
 
 async def a_last_attempt_moves_before_it_times_out(source, commands):
@@ -132,6 +134,8 @@ async def a_last_attempt_moves_before_it_times_out(source, commands):
     await commands.run("import finish")
     target = await Client.connect(commands.own.address, namespace=source.namespace)
     await target.get_async_activity_handle(task_token=token).complete("paid")
+    await source.get_async_activity_handle(task_token=token).heartbeat("still here")
+    assert "a worker has run its activity" in str(await commands.run("import verify", code=1))
 
 
 async def verify_finds_an_attempt_that_has_failed_on_temporal(source, commands):
@@ -140,8 +144,8 @@ async def verify_finds_an_attempt_that_has_failed_on_temporal(source, commands):
     await set_rate_limit(source, 10)
     token = (await take_activity(source, "orders")).task_token
     await source.get_async_activity_handle(task_token=token).fail(RuntimeError("charged, but the answer was lost"))
-    (problem,) = (await commands.run("import verify", code=1))["problems"]
-    assert "a worker has run its activity" in problem["reason"]
+    of_run, of_queue = (await commands.run("import verify", code=1))["problems"]
+    assert "a worker has run its activity" in of_run["reason"] and "no rate limit of 0" in of_queue["reason"]
 
 
 async def a_waiting_backfill_is_not_taken_for_a_skipped_time(source, commands):
