@@ -30,6 +30,9 @@ pub fn accepts(access: Access, kind: &Kind) -> bool {
     }
 }
 
+/// The successor of nodes that a recovery has given up.
+pub const RECOVERED: &str = "recovered";
+
 pub(crate) fn seal(ctx: &mut Context<'_, '_>, op: &SealShard) -> Decided<answer::Kind> {
     let current = ctx.shard.access.seal_number;
     if op.number > current || (op.number == current && !op.successor.is_empty()) {

@@ -128,18 +128,14 @@ async fn a_cluster_is_recovered_from_a_single_surviving_node() {
     until(&left, "node 4 votes", |now| now.shards.iter().all(|shard| shard.settled && shard.voters == [2, 4])).await;
     assert!(has_kept(&fourth).await);
 
-    // The nodes that were thought lost come back. They are a majority of the old cluster, and must stay separate from
-    // the recovered cluster.
-    let lost = [&configs[0], &configs[2]].map(|config| Node::start(config.clone()));
-    let lost = try_join_all(lost).await.expect("they start");
-    let led_by = |nodes: [u64; 2]| {
-        move |now: &ClusterStatusResponse| {
-            now.shards.len() == 4 && now.shards.iter().all(|shard| nodes.contains(&shard.leader))
-        }
-    };
-    until(&lost[0], "the old cluster leads itself", led_by([1, 3])).await;
-    until(&left, "the new cluster leads itself", led_by([2, 4])).await;
-    join_all(lost.into_iter().chain([left, fourth]).map(Node::shutdown)).await;
+    // The nodes that were thought lost come back. They are a majority of the old cluster, and must not serve beside the
+    // recovered one.
+    for why in join_all([&configs[0], &configs[2]].map(|config| refusal(config.clone()))).await {
+        assert!(why.contains("node 2 goes on as a recovered cluster"), "{why}");
+    }
+    until(&left, "the new cluster leads itself", |now| now.shards.iter().all(|shard| [2, 4].contains(&shard.leader)))
+        .await;
+    join_all([left, fourth].map(Node::shutdown)).await;
 }
 
 /// Nodes 1 and 3 have a write that node 2 lacks. Node 3 then loses its data directory and restarts before node 1. If

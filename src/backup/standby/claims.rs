@@ -12,9 +12,9 @@
 use anyhow::{bail, ensure, Context};
 use bytes::Bytes;
 use everstep_base::boxed;
-use everstep_cluster::failover::RECOVERED;
 use everstep_objectstore::Object;
 use proto::everstep::admin::v1::Survey;
+use statemachine::access::RECOVERED;
 use statemachine::time::SECOND;
 
 use crate::objects::{Progress, PROGRESS};

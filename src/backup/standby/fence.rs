@@ -10,8 +10,8 @@ use std::time::Duration;
 use anyhow::{anyhow, ensure, Context};
 use everstep_base::periodic;
 use everstep_base::simulation::{self, Safeguard};
-use everstep_cluster::failover::RECOVERED;
 use everstep_cluster::{ReadOnly, Server, SYSTEM_SHARD};
+use statemachine::access::RECOVERED;
 use statemachine::op::SealShard;
 use tokio::time::{sleep, timeout, Instant};
 

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use everstep_cluster::failover::RECOVERED;
 use everstep_cluster::{Failover, RouteError, Server};
 use proto::everstep::admin::v1::{PromoteStandbyRequest, PromoteStandbyResponse};
+use statemachine::access::RECOVERED;
 use tokio::time::timeout;
 use tonic::Status;
 

@@ -72,7 +72,9 @@ impl Recover {
             true => warning(node, &plan.lost, &Vec::from_iter(plan.kept.values().map(|kept| kept.last.index))),
             false => warning_for_several(&plan),
         };
-        self.confirm.ask(&(loss + MAY_WRITE + if config.backup.storage.is_some() { SEALS } else { "" }))?;
+        self.confirm.ask(
+            &(loss + &kept_replicas(&plan) + MAY_WRITE + if config.backup.storage.is_some() { SEALS } else { "" }),
+        )?;
         if let Some(storage) = &config.backup.storage {
             match backup::claim_for_recovery(storage, recovery.survey(), &plan.survivors, plan.seal_number).await {
                 Err(error) if error.is::<Succeeded>() => return Err(error),
@@ -128,12 +130,17 @@ fn warning(node: u64, lost: &[u64], ends: &[u64]) -> String {
 }
 
 fn warning_for_several(plan: &RecoveryPlan) -> String {
-    let mut text = format!(
+    format!(
         "The nodes {} will continue without the nodes {}, which can never return with their data.\nEach \
                  shard keeps its newest replica, and the others are deleted. Later changes are lost.\n",
         list(&plan.survivors),
         list(&plan.lost)
-    );
+    )
+}
+
+/// Lists the replicas that are kept, with times that an operator can compare with the backup's.
+fn kept_replicas(plan: &RecoveryPlan) -> String {
+    let mut text = String::from("A backup that reaches further has more writes:\n");
     for (shard, kept) in &plan.kept {
         text += &format!(
             "  shard {shard}: node {}, up to entry {} ({} or later)\n",

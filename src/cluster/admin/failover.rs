@@ -12,6 +12,7 @@ use proto::everstep::admin::v1::{
     ClusterStatusResponse, FencingStatus, PromoteStandbyRequest, PromoteStandbyResponse, StandbyStatus,
 };
 use proto::everstep::read::v1::GetShard;
+use statemachine::access::RECOVERED;
 use statemachine::op::op::Kind;
 use statemachine::op::SealShard;
 use statemachine::standby::{Stage, Standby};
@@ -24,8 +25,6 @@ use crate::{Consistency, FetchError, Server, Target, SYSTEM_SHARD};
 
 /// How long a standby may take to apply what the storage has, before that is an error.
 const CATCH_UP_MAX: Duration = Duration::from_secs(15);
-/// The successor of nodes that a recovery has given up.
-pub const RECOVERED: &str = "recovered";
 pub(crate) const UNFINISHED_PROMOTION: &str = "the promotion of this standby is unfinished, and tells the primary to seal itself: \
                                                run `everstep standby promote` again, unless that command is still waiting";
 

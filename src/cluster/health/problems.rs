@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use everstep_base::quorum::is_majority;
 use proto::everstep::admin::v1::{ClusterStatusResponse, DiskSpeed, NodeStatus, ReplicaStatus, ShardStatus};
+use statemachine::access::RECOVERED;
 use statemachine::quarantine::describe;
 use statemachine::state::MemberState;
 
@@ -92,6 +93,9 @@ pub fn problems(status: &ClusterStatusResponse) -> Vec<String> {
     }));
     if status.cluster_id.is_empty() {
         problems.push("the cluster is not bootstrapped yet".into());
+    }
+    if status.successor == RECOVERED {
+        problems.push("a recovery has given up these nodes: stop them, or if it was canceled, run `everstep cluster unseal --force`".into());
     }
     if status.awaits_nodes {
         problems.push(ReadOnly::AwaitsNodes.explain().into());

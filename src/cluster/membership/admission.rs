@@ -150,6 +150,19 @@ pub(super) fn outnumbered(own: &ThisNode<'_>, answers: &[GreetResponse]) -> Opti
     lacks_majority(own, &rivals().map(|answer| answer.node_id).collect())
         .or_else(|| rivals().find_map(|answer| is_replaced(own, answer)))
         .or_else(|| is_restored_over(rivals()))
+        .or_else(|| rivals().find_map(is_recovered_without))
+}
+
+/// Returns a refusal if a former member goes on as a recovered cluster, which has no founders, and has given up this node.
+pub(super) fn is_recovered_without(rival: &GreetResponse) -> Option<String> {
+    let is_recovered = Origin::parse(&rival.origin).founders.is_empty() && !rival.lacks_leader;
+    (is_recovered && member_state(&rival.state) == MemberState::Removed).then(|| {
+        format!(
+            "node {} goes on as a recovered cluster, without this node. This node may have later writes: keep its data \
+             directory, and stop one of the two clusters",
+            rival.node_id
+        )
+    })
 }
 
 /// Returns a refusal if a restored cluster runs at the addresses of several members. It accepts writes with a majority
@@ -290,8 +303,8 @@ mod tests {
         let has_removed = |origin| GreetResponse { state: "removed".into(), ..from(1, origin) };
         let why = refusal("new/1,2,3", &[has_removed("old/1,2,3"), from(2, "new/1,2,3")]);
         assert!(why.contains("which has removed node 3"), "{why}");
-        let beside_a_recovered_node = decided("old/1,2,3", &[has_removed("recovered/"), from(2, "old/1,2,3")]);
-        assert_eq!(beside_a_recovered_node, Admission::Member(Origin::parse("old/1,2,3")));
+        let why = refusal("old/1,2,3", &[has_removed("recovered/"), from(2, "old/1,2,3")]);
+        assert!(why.contains("node 1 goes on as a recovered cluster"), "{why}");
     }
 
     #[test]

@@ -18,11 +18,14 @@ use crate::Server;
 
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
-/// Fails if the node has the file, and its data is gone or older. A restored or recovered cluster has another UUID.
+/// Fails if the node has the file, and its data is gone or older. With `join` or `peers`, an empty directory asks the others.
 pub(super) fn check(server: &Server, path: &Path) -> Result<(), BootstrapError> {
     let Some(text) = identity::read_marker(path)? else { return Ok(()) };
     let has_grown = Note::Grown.read(server.data_dir())?.is_some_and(|text| text == "true");
-    let is_whole = server.directory.uuid().is_some_and(|uuid| has_grown || !text.contains(&uuid));
+    let is_whole = match describe(server) {
+        Some(own) => has_grown || own != text,
+        None => !server.metadata.names_no_member,
+    };
     if is_whole || simulation::omits(Safeguard::FoundersRecord) {
         return Ok(());
     }
@@ -33,18 +36,24 @@ pub(super) fn check(server: &Server, path: &Path) -> Result<(), BootstrapError> 
     )))
 }
 
+/// Returns the file's text. It differs for a restored or recovered cluster, and for the directory of a new member.
+fn describe(server: &Server) -> Option<String> {
+    let (uuid, incarnation) = (server.directory.uuid()?, hex::encode(&server.metadata.incarnation));
+    Some(format!("The data directory {incarnation} belongs to the cluster {uuid}, which has other members."))
+}
+
 /// Runs until dropped.
 pub(super) async fn keep(server: Arc<Server>, path: PathBuf) {
     // After a crash the rows may be older than the file, so only a node that has seen the others leave deletes it.
     let (mut changed, mut recorded, mut has_warned) = (server.directory.row_versions.watch_cluster(), None, false);
     loop {
-        let grown = server.directory.uuid().filter(|_| server.directory.rows().nodes.len() > 1);
+        let grown = describe(&server).filter(|_| server.directory.rows().nodes.len() > 1);
         if grown == recorded {
             changed.changed().await.expect("the server has the sender");
             continue;
         }
-        let (data_dir, path, uuid) = (server.data_dir().to_owned(), path.clone(), grown.clone());
-        if let Ok(Err(error)) = blocking::spawn(move || record(&data_dir, &path, uuid)).await {
+        let (data_dir, path, text) = (server.data_dir().to_owned(), path.clone(), grown.clone());
+        if let Ok(Err(error)) = blocking::spawn(move || record(&data_dir, &path, text)).await {
             if !std::mem::replace(&mut has_warned, true) {
                 tracing::warn!(%error, "cannot write the member file: add `join` to the configuration, or see --member-file");
             }
@@ -55,14 +64,12 @@ pub(super) async fn keep(server: Arc<Server>, path: PathBuf) {
     }
 }
 
-/// Records the UUID of a grown cluster, or that the node is alone again. The file never exists without the note.
-fn record(data_dir: &Path, path: &Path, uuid: Option<String>) -> Result<(), StoreError> {
-    let Some(uuid) = uuid else {
+/// Records that the cluster has grown, or that the node is alone again. The file never exists without the note.
+fn record(data_dir: &Path, path: &Path, text: Option<String>) -> Result<(), StoreError> {
+    let Some(text) = text else {
         identity::set_marker(path, None)?;
         return Note::Grown.write(data_dir, "false");
     };
     Note::Grown.write(data_dir, "true")?;
-    let text =
-        format!("The cluster {uuid} has other members. While this file exists, this node founds no new cluster.");
     identity::set_marker(path, Some(&text))
 }

@@ -21,9 +21,9 @@ use statemachine::{op, tables, Format};
 use tokio::time::sleep;
 
 use super::bootstrap::BootstrapError;
-use super::handshake;
 use super::lifecycle::Neighbours;
 use super::survey::RecoveryPlan;
+use super::{admission, handshake};
 use crate::{Server, SYSTEM_SHARD};
 
 const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -101,6 +101,9 @@ impl Recovery {
                 return refuse(format!(
                     "node {node} is not lost, but running: stop it, and add its survey if it shall stay"
                 ));
+            }
+            if let Some(why) = answer.as_ref().and_then(admission::is_recovered_without) {
+                return refuse(why);
             }
             silent.retain(|other| *other != node || !is_stopped);
         }

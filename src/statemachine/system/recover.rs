@@ -22,6 +22,11 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &RecoverCluster) -> Decided<answer:
     super::shards::reset(ctx, &mut cluster, op.node_id, layout)?;
     if layout.is_some() {
         cluster.recovered = ctx.now;
+        // The seal of an earlier recovery, which was abandoned, does not bind this one. The data shards follow by themselves.
+        if cluster.successor == crate::access::RECOVERED {
+            cluster.successor.clear();
+            ctx.shard.access.seal_number = (ctx.shard.access.seal_number | 1).saturating_add(1);
+        }
     }
     tables::put_cluster(ctx.txn, &cluster);
     for node in tables::nodes(ctx.txn)? {

@@ -289,6 +289,10 @@ pub async fn recovered_beside_a_majority() {
     for _ in 0..3 {
         require(!writes(&site).await, "safety", || "the lost nodes write beside their recovered cluster".into());
     }
+    if are_down {
+        drop(recovery);
+        return recover_a_sealed_node(&site).await;
+    }
     let unseal =
         async |force| within(60, admin(2).seal_cluster(SealClusterRequest { undo: true, force })).await.is_ok();
     require([unseal(false).await, unseal(true).await] == [false, true], "safety", || {
@@ -296,4 +300,19 @@ pub async fn recovered_beside_a_majority() {
     });
     seconds(5).await;
     require(writes(&site).await, "progress", || "a canceled recovery keeps the cluster sealed".into());
+}
+
+/// The operator abandons a recovery, and recovers node 2 instead. Its former fellows must give way.
+async fn recover_a_sealed_node(old: &Site) {
+    faults::inject([2, 3].map(Fault::Killed)).await;
+    faults::heal();
+    let site = Site::new(2..=2, None);
+    let recovery = Recovery::open(&machines::data_dir(2), 2, &site.config(2).cluster_id).expect("it is stopped");
+    recovery.plan(Vec::new()).and_then(|plan| recovery.run(plan)).expect("it has all shards");
+    bring_up(&site).await;
+    old.start(3).await;
+    seconds(5).await;
+    require(writes(&site).await, "progress", || "the recovered cluster has kept the seal".into());
+    require(machines::exit_of(3).is_some(), "safety", || "a lost node runs beside the recovered one".into());
+    world::count("recoveries of sealed nodes");
 }

@@ -72,6 +72,9 @@ pub async fn emptied_first_node() {
         fs_err::remove_file(machines::member_file(1)).expect("the node has written it");
     } else if percent(50) {
         machines::copy(&image, &data_dir(1));
+        if percent(50) {
+            site.forget_founders();
+        }
     }
     site.start(1).await;
     seconds(10).await;
