@@ -4,16 +4,19 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
+use everstep_base::blocking;
 use everstep_cluster::Target;
+use proto::Message;
 use statemachine::archive::{file_of, op, to_op, Entry, File, FileId, Settle};
-use statemachine::tables::{RunKey, WaitingKey};
+use statemachine::tables::{self, RunKey, WaitingKey};
 use statemachine::time::nanos_of_timestamp;
+use statemachine::visibility;
 use tokio::time::Instant;
 
 use crate::folders::{day_folder, parse_number, Folders, RUNS};
 use crate::new_file::{self, NewFile};
 use crate::runs_file::{digest, info, Head};
-use crate::{flush, Archive, ArchiveError, CALL_TIMEOUT};
+use crate::{flush, index, record, Archive, ArchiveError, CALL_TIMEOUT};
 
 /// The sound records of a lost file's runs.
 #[derive(Default)]
@@ -51,12 +54,42 @@ impl Archive {
             }) {
                 continue;
             }
-            let Some(head) = unless_damaged(Head::read(folders, id).await)? else { continue };
+            let Some(head) = unless_damaged(Head::read(folders, id).await)? else {
+                if lost.id == Some(id) {
+                    self.read_by_index(folders, id, &mut salvaged).await?;
+                }
+                continue;
+            };
             let is_vouched_for = row.is_some_and(|row| row.digest == head.digest());
             let candidates = self.candidates(folders, lost, &head, is_vouched_for).await?;
             salvaged.read(folders, id, candidates).await?;
         }
         Ok(salvaged)
+    }
+
+    /// Adds the sound records of a file whose table of contents is damaged. Its index names the runs, and their stubs the places.
+    async fn read_by_index(
+        &self,
+        folders: &Folders<'_>,
+        id: FileId,
+        salvaged: &mut Salvaged,
+    ) -> Result<(), ArchiveError> {
+        let (namespace, name) = (folders.namespace, folders.runs(id));
+        let index = folders.storage.read_plain(&folders.index(id)).await?.unwrap_or_default();
+        for (workflow_id, run_id) in blocking::in_place(|| index::ids(index)) {
+            let stub = self.stub(namespace, (&workflow_id, &run_id), Instant::now() + CALL_TIMEOUT).await?.stub;
+            let key = RunKey::new(&namespace.id, &workflow_id, &run_id);
+            let Some((stub, key)) = stub.filter(|stub| file_of(stub) == id).zip(key) else { continue };
+            let record = unless_damaged(folders.read(&name, stub.offset..stub.offset + stub.bytes).await)?;
+            let Some(record) = record.filter(|record| digest(record) == stub.digest) else { continue };
+            let rows = blocking::in_place(|| record::decode(&record, (&namespace.id, &workflow_id, &run_id)));
+            if let Some(run) = tables::run(&rows.unwrap_or_default(), key)?.filter(|_| salvaged.done.insert(run_id)) {
+                let info = visibility::info_with_priority(&run).encode_to_vec().into();
+                salvaged.file.add(WaitingKey::new(&namespace.id, stub.close_time, key), &workflow_id, info, &record);
+                salvaged.workflow_ids.push(workflow_id);
+            }
+        }
+        Ok(())
     }
 
     /// Returns a file's records of the runs whose stubs name `lost`. Each matches a digest in a shard: its file's, or its stub's.

@@ -429,6 +429,22 @@ async fn sound_records_are_saved_from_a_damaged_file_and_from_a_second_copy() {
 }
 
 #[tokio::test]
+async fn records_are_saved_without_their_table_of_contents() {
+    let it = Archived::enabled().await;
+    it.close("sound").await;
+    let history = it.history("sound", "").await.expect("a history");
+    it.expire().await;
+    let file = files_below(&it.root(), "runs").remove(0);
+    let mut data = fs_err::read(&file).expect("a file");
+    data[60] ^= 1;
+    fs_err::write(&file, data).expect("it is damaged");
+    assert!(it.problems(true).await.contains("table of contents"));
+    fs_err::remove_file(&file).expect("it is moved away");
+    assert_eq!([it.give_up(&file).await, it.list("").await.expect("a list")], ["", "sound"]);
+    assert_eq!(it.history("sound", "").await.expect("a history"), history);
+}
+
+#[tokio::test]
 async fn a_run_that_the_archive_has_erased_is_not_uploaded() {
     let it = Archived::enabled().await;
     it.close("kept").await;
