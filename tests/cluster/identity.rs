@@ -11,7 +11,6 @@ use everstep::config::Config;
 use everstep::node::Node;
 use everstep::tls::Connector;
 use futures::future::{join_all, try_join_all};
-use proto::everstep::admin::v1::ClusterStatusResponse;
 use statemachine::tables;
 use testkit::free_address;
 
@@ -136,6 +135,8 @@ async fn a_cluster_is_recovered_from_a_single_surviving_node() {
     until(&left, "the new cluster leads itself", |now| now.shards.iter().all(|shard| [2, 4].contains(&shard.leader)))
         .await;
     join_all([left, fourth].map(Node::shutdown)).await;
+    let why = refusal(configs[0].clone()).await;
+    assert!(why.contains("was recovered without this node"), "{why}");
 }
 
 /// Nodes 1 and 3 have a write that node 2 lacks. Node 3 then loses its data directory and restarts before node 1. If

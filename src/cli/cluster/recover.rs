@@ -140,7 +140,8 @@ fn warning_for_several(plan: &RecoveryPlan) -> String {
 
 /// Lists the replicas that are kept, with times that an operator can compare with the backup's.
 fn kept_replicas(plan: &RecoveryPlan) -> String {
-    let mut text = String::from("A backup that reaches further has more writes:\n");
+    let mut text =
+        String::from("These replicas are kept. If you have a backup, compare their times with `backup list`:\n");
     for (shard, kept) in &plan.kept {
         text += &format!(
             "  shard {shard}: node {}, up to entry {} ({} or later)\n",

@@ -135,7 +135,7 @@ fn refuse_other_clusters(own: &ThisNode<'_>, others: &[&GreetResponse]) -> Optio
         )));
     }
     let refusal =
-        lacks_majority(own, &nodes).or_else(|| outnumbered(own, &Vec::from_iter(others.iter().copied().cloned())));
+        outnumbered(own, &Vec::from_iter(others.iter().copied().cloned())).or_else(|| lacks_majority(own, &nodes));
     if refusal.is_none() {
         tracing::error!(nodes = list(&nodes), "ignoring nodes of another cluster with the same name; check `peers`");
     }
@@ -145,12 +145,20 @@ fn refuse_other_clusters(own: &ThisNode<'_>, others: &[&GreetResponse]) -> Optio
 /// Returns why a running node must stop in favor of another cluster, if it must. Only existing clusters with the same
 /// name count as rivals.
 pub(super) fn outnumbered(own: &ThisNode<'_>, answers: &[GreetResponse]) -> Option<String> {
+    given_up(own, answers)
+        .or_else(|| lacks_majority(own, &rivals(own, answers).map(|answer| answer.node_id).collect()))
+        .or_else(|| rivals(own, answers).find_map(|answer| is_replaced(own, answer)))
+        .or_else(|| is_restored_over(rivals(own, answers)))
+}
+
+fn rivals<'a>(own: &'a ThisNode<'a>, answers: &'a [GreetResponse]) -> impl Iterator<Item = &'a GreetResponse> {
     let is_rival = |answer: &&GreetResponse| answer.cluster_id == own.cluster_id && !may_be_ours(own, answer);
-    let rivals = || answers.iter().filter(is_rival).filter(|answer| !has_founded_again(own, answer));
-    lacks_majority(own, &rivals().map(|answer| answer.node_id).collect())
-        .or_else(|| rivals().find_map(|answer| is_replaced(own, answer)))
-        .or_else(|| is_restored_over(rivals()))
-        .or_else(|| rivals().find_map(is_recovered_without))
+    answers.iter().filter(is_rival).filter(|answer| !has_founded_again(own, answer))
+}
+
+/// Returns a refusal if any of the answers shows that a recovery has given up this node.
+pub(super) fn given_up(own: &ThisNode<'_>, answers: &[GreetResponse]) -> Option<String> {
+    rivals(own, answers).find_map(is_recovered_without)
 }
 
 /// Returns a refusal if a former member goes on as a recovered cluster, which has no founders, and has given up this node.
@@ -251,7 +259,9 @@ mod tests {
             origin: "recovered/".into(),
             ..answer("c", false, "removed", "")
         });
-        assert!(matches!(decide(&own, &survivors), Admission::Refused(why) if why.contains("restored or recovered")));
+        assert!(matches!(decide(&own, &survivors), Admission::Refused(why) if why.contains("as a recovered cluster")));
+        let restored = survivors.map(|answer| GreetResponse { state: "active".into(), ..answer });
+        assert!(matches!(decide(&own, &restored), Admission::Refused(why) if why.contains("restored or recovered")));
     }
 
     fn refusal(origin: &str, answers: &[GreetResponse]) -> String {

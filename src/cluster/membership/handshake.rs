@@ -18,6 +18,7 @@ use tokio::time::timeout;
 use tonic::transport::Endpoint;
 
 use super::admission::{self, decide, Admission, ThisNode};
+use super::superseded;
 use crate::tasks::Tasks;
 use crate::{member_state, Server, SYSTEM_SHARD};
 
@@ -59,6 +60,9 @@ pub(super) async fn greet_and<T>(
         origin: &server.directory.peers.identity().origin(),
         nodes: server.directory.peers.addresses().count() + 1,
     };
+    if admission::given_up(&own, &answers).is_some() {
+        superseded::record_given_up(server).await;
+    }
     decide(&own, &answers)
 }
 

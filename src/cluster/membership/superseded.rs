@@ -3,12 +3,36 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use everstep_base::periodic;
 use everstep_base::quorum::is_majority;
+use everstep_base::{blocking, periodic};
+use everstep_storage::identity;
 
+use super::bootstrap::BootstrapError;
 use crate::{ReadOnly, Server};
 
 const GREET_INTERVAL: Duration = Duration::from_secs(3);
+/// The file in the data directory that has the UUID of a cluster whose recovery has given up this node.
+const GIVEN_UP: &str = "given-up";
+
+/// Keeps this node from starting again at a moment when no survivor answers.
+pub(super) async fn record_given_up(server: &Server) {
+    let (path, uuid) = (server.data_dir().join(GIVEN_UP), server.directory.uuid());
+    if let Ok(Err(error)) = blocking::spawn(move || identity::set_marker(&path, uuid.as_deref())).await {
+        tracing::warn!(%error, "cannot record that a recovery has given up this node");
+    }
+}
+
+pub(super) fn refuse_if_given_up(server: &Server) -> Result<(), BootstrapError> {
+    let path = server.data_dir().join(GIVEN_UP);
+    if identity::read_marker(&path)?.is_none_or(|uuid| Some(uuid) != server.directory.uuid()) {
+        return Ok(());
+    }
+    Err(BootstrapError::Refused(format!(
+        "the cluster was recovered without this node, which may have later writes: keep its data directory. To go back to the \
+         old cluster, stop the recovered one for good, and delete {}",
+        path.display()
+    )))
+}
 
 /// Stops this node if some of its `peers` form another cluster that has superseded this node's cluster. Both clusters
 /// would otherwise serve the same clients.

@@ -14,6 +14,7 @@ use tokio::time::{sleep, timeout};
 use super::mishaps::backup_catches_up;
 use crate::faults::{self, BucketFault, Fault, LinkFault};
 use crate::load::{self, Load};
+use crate::machines::Order;
 use crate::operator::{admin, bring_up, eventually, seconds, status, within};
 use crate::site::Site;
 use crate::workers::client;
@@ -314,5 +315,9 @@ async fn recover_a_sealed_node(old: &Site) {
     seconds(5).await;
     require(writes(&site).await, "progress", || "the recovered cluster has kept the seal".into());
     require(machines::exit_of(3).is_some(), "safety", || "a lost node runs beside the recovered one".into());
+    faults::inject([Fault::Killed(2)]).await;
+    machines::order(3, Order::Start(Box::new(old.config(3)))).await;
+    seconds(5).await;
+    require(machines::exit_of(3).is_some(), "safety", || "a lost node starts while the recovered one is down".into());
     world::count("recoveries of sealed nodes");
 }
