@@ -108,6 +108,8 @@ async fn read<T>(frontend: &Frontend, call: &Call<T>) -> Result<ReadView, ApiErr
 }
 
 async fn change<T>(frontend: &Frontend, call: &Call<T>, kind: Kind) -> Result<Endpoint, ApiError> {
+    // SDKs do not retry these calls, and a test makes them as soon as its server listens.
+    frontend.namespaces.until_open(call.until(CALL_TIMEOUT)).await?;
     frontend.require("Nexus endpoints", Rule::Nexus)?;
     match frontend.propose_to_system(op::Kind::Nexus(Op { kind: Some(kind) }), call.until(CALL_TIMEOUT)).await?.answer {
         answer::Kind::Endpoint(row) => Ok(shown(row)),

@@ -56,6 +56,15 @@ impl Namespaces {
         self.opened.send_replace(true);
     }
 
+    /// Waits until this node has started.
+    pub async fn until_open(&self, deadline: Instant) -> Result<(), RouteError> {
+        if !*self.opened.borrow() {
+            let opened = timeout_at(deadline, self.opened.subscribe().wait_for(|opened| *opened)).await.is_ok();
+            opened.then_some(()).ok_or_else(|| self.router.not_ready())?;
+        }
+        Ok(())
+    }
+
     /// Finds a namespace by name. If any node acknowledged the namespace's registration before this lookup, it is
     /// found.
     pub async fn by_name(&self, name: &str) -> Result<Arc<state::Namespace>, NamespaceError> {
@@ -69,10 +78,7 @@ impl Namespaces {
     #[boxed]
     async fn find(&self, key: Key<'_>) -> Result<Arc<state::Namespace>, NamespaceError> {
         let deadline = Instant::now() + LOOKUP_TIMEOUT;
-        if !*self.opened.borrow() {
-            let opened = timeout_at(deadline, self.opened.subscribe().wait_for(|opened| *opened)).await.is_ok();
-            opened.then_some(()).ok_or_else(|| self.router.not_ready())?;
-        }
+        self.until_open(deadline).await?;
         if let Some(namespace) = self.find_locally(key)? {
             return Ok(namespace);
         }
