@@ -82,7 +82,7 @@ pub enum BootstrapError {
 pub async fn bootstrap(server: &Arc<Server>, plan: &Bootstrap) -> Result<(), BootstrapError> {
     super::recover::finish(server, &other_addresses(server, plan)).await?;
     let earlier = origin::load(server, plan).await?;
-    super::superseded::refuse_if_given_up(server)?;
+    super::superseded::refuse_if_given_up(&plan.data_dir, server.directory.uuid().as_deref())?;
     // These tasks call other nodes, which refuse a call without the origin. They cannot wait for the end of bootstrap,
     // because a joining node may lead a shard before it serves.
     super::keep_members(server);

@@ -1,7 +1,7 @@
 //! Keeps the node from which a cluster has grown from founding a second one after it has lost its data directory.
 //!
 //! Its configuration names no other node, so with an empty directory it looks like a new installation. While its cluster
-//! has other members, it therefore keeps a file outside that directory.
+//! has other members, it therefore keeps a file outside that directory. So does a recovered node, whose former cluster may run.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,6 +17,7 @@ use super::bootstrap::BootstrapError;
 use crate::Server;
 
 const RETRY_DELAY: Duration = Duration::from_secs(10);
+const RECOVERED: &str = "This node was recovered from a cluster with other members.";
 
 /// Fails if the node has the file, and its data is gone or older. With `join` or `peers`, an empty directory asks the others.
 pub(super) fn check(server: &Server, path: &Path) -> Result<(), BootstrapError> {
@@ -48,28 +49,30 @@ pub(super) async fn keep(server: Arc<Server>, path: PathBuf) {
     let (mut changed, mut recorded, mut has_warned) = (server.directory.row_versions.watch_cluster(), None, false);
     loop {
         let grown = describe(&server).filter(|_| server.directory.rows().nodes.len() > 1);
-        if grown == recorded {
+        let is_recovered = server.directory.cluster().is_some_and(|cluster| cluster.recovered != 0);
+        let wanted = grown.or_else(|| is_recovered.then(|| RECOVERED.into()));
+        if wanted == recorded {
             changed.changed().await.expect("the server has the sender");
             continue;
         }
-        let (data_dir, path, text) = (server.data_dir().to_owned(), path.clone(), grown.clone());
+        let (data_dir, path, text) = (server.data_dir().to_owned(), path.clone(), wanted.clone());
         if let Ok(Err(error)) = blocking::spawn(move || record(&data_dir, &path, text)).await {
             if !std::mem::replace(&mut has_warned, true) {
                 tracing::warn!(%error, "cannot write the member file: add `join` to the configuration, or see --member-file");
             }
             sleep(RETRY_DELAY).await;
         } else {
-            recorded = grown;
+            recorded = wanted;
         }
     }
 }
 
-/// Records that the cluster has grown, or that the node is alone again. The file never exists without the note.
+/// Writes or deletes the file. It never says that the cluster has grown without the note saying so too.
 fn record(data_dir: &Path, path: &Path, text: Option<String>) -> Result<(), StoreError> {
-    let Some(text) = text else {
-        identity::set_marker(path, None)?;
+    if text.as_ref().is_none_or(|text| text == RECOVERED) {
+        identity::set_marker(path, text.as_deref())?;
         return Note::Grown.write(data_dir, "false");
-    };
+    }
     Note::Grown.write(data_dir, "true")?;
-    identity::set_marker(path, Some(&text))
+    identity::set_marker(path, text.as_deref())
 }

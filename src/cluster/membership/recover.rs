@@ -23,7 +23,7 @@ use tokio::time::sleep;
 use super::bootstrap::BootstrapError;
 use super::lifecycle::Neighbours;
 use super::survey::RecoveryPlan;
-use super::{admission, handshake};
+use super::{admission, handshake, superseded};
 use crate::{Server, SYSTEM_SHARD};
 
 const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -63,6 +63,7 @@ impl Recovery {
         let no_cluster = || refused(if was_recovered { HALF_RECOVERED } else { NO_CLUSTER }.into());
         let system = stopped.replica(SYSTEM_SHARD)?.ok_or_else(no_cluster)?;
         let mut survey = Survey { node_id, ..describe(&stopped, &system, cluster_id)?.ok_or_else(no_cluster)? };
+        superseded::refuse_if_given_up(data_dir, Some(&survey.uuid))?;
         let mut replicas = BTreeMap::from([(SYSTEM_SHARD, system)]);
         for shard in stopped.shards().into_iter().filter(|shard| *shard != SYSTEM_SHARD) {
             replicas.extend(stopped.replica(shard)?.map(|replica| (shard, replica)));

@@ -1,5 +1,6 @@
 //! Stops a node whose cluster another one with the same `peers` has superseded.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,9 +23,10 @@ pub(super) async fn record_given_up(server: &Server) {
     }
 }
 
-pub(super) fn refuse_if_given_up(server: &Server) -> Result<(), BootstrapError> {
-    let path = server.data_dir().join(GIVEN_UP);
-    if identity::read_marker(&path)?.is_none_or(|uuid| Some(uuid) != server.directory.uuid()) {
+/// Fails if the cluster with this UUID was recovered without the node.
+pub(super) fn refuse_if_given_up(data_dir: &Path, cluster: Option<&str>) -> Result<(), BootstrapError> {
+    let path = data_dir.join(GIVEN_UP);
+    if identity::read_marker(&path)?.is_none_or(|uuid| Some(uuid.as_str()) != cluster) {
         return Ok(());
     }
     Err(BootstrapError::Refused(format!(

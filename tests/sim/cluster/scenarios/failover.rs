@@ -319,5 +319,12 @@ async fn recover_a_sealed_node(old: &Site) {
     machines::order(3, Order::Start(Box::new(old.config(3)))).await;
     seconds(5).await;
     require(machines::exit_of(3).is_some(), "safety", || "a lost node starts while the recovered one is down".into());
+    let is_refused = Recovery::open(&machines::data_dir(3), 3, &old.config(3).cluster_id).is_err();
+    require(is_refused, "safety", || "a node that was given up is recovered too".into());
+    faults::heal();
+    machines::remove(&machines::data_dir(2));
+    site.start(2).await;
+    seconds(5).await;
+    require(machines::exit_of(2).is_some(), "safety", || "the emptied survivor founds another cluster".into());
     world::count("recoveries of sealed nodes");
 }
