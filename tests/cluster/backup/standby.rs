@@ -201,13 +201,13 @@ async fn a_primary_remembers_its_successor_until_it_is_unsealed_by_force() {
     mount(directory.path(), "empty");
     let primary = Node::start(site(directory.path(), "primary")).await.expect("it starts");
     expect(&primary, "cluster unseal", false, "was promoted");
-    expect(&primary, "cluster unseal --force", true, "if that was promoted, it runs the same workflows");
+    expect(&primary, "cluster unseal --force", true, "if that cluster serves, it runs the same workflows");
     primary.shutdown().await;
 
     mount(directory.path(), "share");
     let primary = Node::start(site(directory.path(), "primary")).await.expect("it starts");
     assert_eq!(primary.router().directory.read_only(), Some(ReadOnly::Sealed), "the claim is back");
-    expect(&primary, "cluster unseal --force", true, "if that was promoted, it runs the same workflows");
+    expect(&primary, "cluster unseal --force", true, "if that cluster serves, it runs the same workflows");
     primary.shutdown().await;
     let primary = Node::start(site(directory.path(), "primary")).await.expect("it starts");
     start_workflow(&primary, "order").await.expect("the claim is erased");
