@@ -11,6 +11,7 @@
 
 mod activities;
 mod archive;
+mod attempts;
 mod callbacks;
 mod concurrency;
 mod decoded_payloads;

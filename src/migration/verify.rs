@@ -10,23 +10,23 @@ use anyhow::Context;
 use futures::{Stream, StreamExt, TryStreamExt};
 use proto::everstep::migration::v1::StandaloneRef;
 use proto::temporal::api::common::v1::WorkflowExecution;
-use proto::temporal::api::enums::v1::{EventType, TimeoutType};
-use proto::temporal::api::failure::v1::failure::FailureInfo;
+use proto::temporal::api::enums::v1::{EventType, PendingActivityState};
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::HistoryEvent;
 use proto::temporal::api::schedule::v1::schedule_action::Action;
-use proto::temporal::api::workflow::v1::PendingActivityInfo;
 use statemachine::migration::fill_in;
 use statemachine::migration::standalone::identify;
 use statemachine::state::migration::Stage;
-use statemachine::time::{nanos_or_zero, timestamp, SECOND};
+use statemachine::time::nanos_or_zero;
 
 use super::progress::Progress;
 use super::report::{Problem, Report};
 use super::runs::{self, Described};
 use super::schedules::{self, given_up, Schedule};
 use super::server::Failed;
-use super::{callbacks, endpoints, events, fence, now, owner, settings, standalone, time_of, to_temporal, Migration};
+use super::{
+    attempts, callbacks, endpoints, events, fence, now, owner, settings, standalone, time_of, to_temporal, Migration,
+};
 use crate::references::References;
 use crate::settings::Names;
 
@@ -71,6 +71,9 @@ pub async fn all(migration: &Arc<Migration>) -> anyhow::Result<Report> {
         while let Some(run) = extra.try_next().await? {
             run.into_iter().for_each(|run| report.problem(Problem::of_run(&run, "only the target has it")));
         }
+    }
+    if pass.met.awaits_result {
+        report.note("activities that began at the source are still running, and may report there: verify again once they have ended");
     }
     compare_the_rest(migration, phase, &mut report).await?;
     if target.is_everstep() {
@@ -124,6 +127,7 @@ struct Met {
     references: References,
     names: Names,
     is_open: bool,
+    awaits_result: bool,
 }
 
 struct Pass<'p> {
@@ -155,6 +159,7 @@ impl Pass<'_> {
             self.progress.advance();
             self.open.extend(met.is_open.then(|| run.run_id.clone()));
             self.met.references.merge(&run, met.references);
+            self.met.awaits_result |= met.awaits_result;
             self.met.names.merge(met.names);
             match verdict {
                 Verdict::Equal => report.count("equal_runs", 1),
@@ -191,33 +196,11 @@ impl Pass<'_> {
 }
 
 /// Returns whether an attempt that began at this time was given out after the hand-over.
-fn is_late(migration: &Migration, phase: Phase, started: Option<prost_types::Timestamp>) -> bool {
+fn is_late(migration: &Migration, phase: Phase, started: i64) -> bool {
     // The polls that an Everstep source had admitted end after the last pass has begun.
     let margin =
         if migration.source.is_everstep() { 2 * crate::to_everstep::SEALING_TIME.as_nanos() as i64 } else { 0 };
-    matches!(phase, Phase::Finished(cut) | Phase::Cut(cut) if time_of(started) > cut + margin)
-}
-
-/// Returns when a worker has last begun, continued or failed an attempt. A retry hides the start of the attempt before it.
-fn last_use(activity: &PendingActivityInfo) -> Option<prost_types::Timestamp> {
-    /// How late a source may fire a timeout.
-    const TIMER_LAG_MAX: i64 = 2 * SECOND;
-    let latest = time_of(activity.last_started_time).max(time_of(activity.last_heartbeat_time)).max(0);
-    let Some(failure) = &activity.last_failure else { return Some(timestamp(latest)) };
-    let (options, ended) =
-        (activity.activity_options.clone().unwrap_or_default(), time_of(activity.last_attempt_complete_time));
-    let before_end = |timeout: Option<prost_types::Duration>| {
-        timeout.map_or(0, |it| ended - nanos_or_zero(Some(&it)) - TIMER_LAG_MAX)
-    };
-    let previous = match &failure.failure_info {
-        Some(FailureInfo::TimeoutFailureInfo(info)) => match info.timeout_type() {
-            TimeoutType::StartToClose => before_end(options.start_to_close_timeout),
-            TimeoutType::Heartbeat => before_end(options.heartbeat_timeout),
-            _ => 0,
-        },
-        _ => ended,
-    };
-    Some(timestamp(previous.max(latest)))
+    matches!(phase, Phase::Finished(cut) | Phase::Cut(cut) if started > cut + margin)
 }
 
 async fn phase(migration: &Migration) -> anyhow::Result<Phase> {
@@ -246,12 +229,14 @@ async fn compare_run(
 ) -> Result<Verdict, Failed> {
     let (source, target) = (&migration.source, &migration.target);
     let Some(original) = runs::describe(source, run).await? else { return Ok(Verdict::Skipped) };
-    let _memory = migration.memory.reserve(&original).await;
+    let copy = runs::describe(target, run).await?;
+    let longer = copy.as_ref().filter(|copy| copy.info.history_length > original.info.history_length);
+    let _memory = migration.memory.reserve(longer.unwrap_or(&original)).await;
     let Some(history) = runs::history(source, run, original.info.history_length).await? else {
         return Ok(Verdict::Skipped);
     };
-    let copy = runs::describe(target, run).await?;
     met.is_open = original.is_open() || copy.as_ref().is_some_and(Described::is_open);
+    met.awaits_result = copy.as_ref().is_some_and(|copy| awaits_result(migration, phase, copy));
     met.names.add_attributes(original.info.search_attributes.as_ref());
     met.references = References::of(&original);
     met.references.add_events(&original, &history);
@@ -276,24 +261,25 @@ async fn compare_run(
             Verdict::Differs("the target does not have it".into())
         });
     };
-    if let Some(activity) = original.rest.pending_activities.iter().find(|it| is_late(migration, phase, last_use(it))) {
-        return Ok(Verdict::Differs(format!(
-            "a worker has run its activity {:?} at the source after the hand-over",
-            activity.activity_id
-        )));
+    let pending = original.rest.pending_activities.iter().map(|it| (it.activity_id.as_str(), attempts::last_use(it)));
+    let ended = attempts::timed_out(&history, moved).map(|it| (it.activity_id, it.last_use));
+    if let Some((id, _)) = pending.chain(ended).find(|(_, used)| is_late(migration, phase, *used)) {
+        return Ok(Verdict::Differs(format!("a worker has run its activity {id:?} at the source after the hand-over")));
     }
     // An activity's Started event is written when the activity ends, which may be by a timeout long after the hand-over.
     let is_used = |event: &HistoryEvent| match event.event_type() {
-        EventType::ActivityTaskStarted => is_late(migration, phase, event.event_time),
+        EventType::ActivityTaskStarted => is_late(migration, phase, time_of(event.event_time)),
         _ => events::is_from_outside(event),
     };
     if let Some(event) = later.iter().find(|event| !is_handed_over || is_used(event)) {
         let (id, kind) = (event.event_id, event.event_type());
         return Ok(Verdict::Differs(format!("the target lacks event {id} ({kind:?}) and what follows it")));
     }
-    let length = if matches!(phase, Phase::Cut(_)) { copy.info.history_length } else { moved as i64 };
+    let length = if is_handed_over { copy.info.history_length } else { moved as i64 };
     let copied = runs::history(target, run, length).await?.unwrap_or_default();
-    if let Some(how) = history_difference(run, &history, &copied, moved) {
+    if let Some(how) =
+        history_difference(run, &history, &copied, moved).or_else(|| lost_result(migration, phase, &copied, moved))
+    {
         return Ok(Verdict::Differs(how));
     }
     let owes_callback = original.rest.callbacks.iter().any(|callback| callbacks::is_due(callback.state()));
@@ -324,6 +310,28 @@ fn history_difference(
         .filter_map(events::unstarted_activity)
         .find(|id| *id <= moved as i64 && !timed_out.contains(id))?;
     Some(format!("the activity of event {id} has timed out at the target before a worker took it"))
+}
+
+/// Names an activity whose last attempt was running at the hand-over, and has never reported to the target.
+fn lost_result(migration: &Migration, phase: Phase, copied: &[HistoryEvent], moved: usize) -> Option<String> {
+    let Phase::Finished(_) = phase else { return None };
+    let id =
+        attempts::timed_out(copied, moved).find(|attempt| !is_late(migration, phase, attempt.started))?.activity_id;
+    Some(format!(
+        "its activity {id:?} was running at the hand-over, and has timed out at the target; it may have done its work"
+    ))
+}
+
+/// Returns whether an attempt that began at the source is still running at the target.
+fn awaits_result(migration: &Migration, phase: Phase, copy: &Described) -> bool {
+    let mut running = copy
+        .rest
+        .pending_activities
+        .iter()
+        .filter(|it| !matches!(it.state(), PendingActivityState::Scheduled | PendingActivityState::Paused));
+    matches!(phase, Phase::Finished(_))
+        && copy.is_open()
+        && running.any(|it| !is_late(migration, phase, time_of(it.last_started_time)))
 }
 
 fn has_expired(migration: &Migration, close_time: i64) -> bool {

@@ -6,7 +6,7 @@ import time
 from datetime import UTC, datetime, timedelta
 
 import pytest
-from by_hand import COMPLETE, run_task, schedule_activity, take_activity
+from by_hand import COMPLETE, event_types, run_task, schedule_activity, take_activity
 from older import Older
 from servers import Commands, Everstep, Temporal, eventually
 from temporalio import client as sdk
@@ -138,6 +138,32 @@ async def a_last_attempt_moves_before_it_times_out(source, commands):
     assert "a worker has run its activity" in str(await commands.run("import verify", code=1))
 
 
+async def verify_finds_a_last_attempt_that_has_timed_out(source, commands):
+    options = {"retry_policy": {"maximum_attempts": 1}, "heartbeat_timeout": {"seconds": 45}}
+    token = await run_activity(source, schedule_activity("orders", **options))
+    await commands.run("import finish")
+    target = await Client.connect(commands.own.address, namespace=source.namespace)
+    await target.get_async_activity_handle(task_token=token).complete("paid")
+    await asyncio.sleep(3)
+    await source.get_async_activity_handle(task_token=token).heartbeat("still here")
+    await eventually(lambda: has_timed_out(source))
+    assert "a worker has run its activity" in str(await commands.run("import verify", code=1))
+
+
+async def verify_finds_a_result_that_has_never_arrived(source, commands):
+    options = {"retry_policy": {"maximum_attempts": 1}, "start_to_close_timeout": {"seconds": 55}}
+    await run_activity(source, schedule_activity("orders", **options))
+    await commands.run("import finish")
+    assert "verify again" in str(await commands.run("import verify"))
+    target = await Client.connect(commands.own.address, namespace=source.namespace)
+    await eventually(lambda: has_timed_out(target))
+    assert "may have done its work" in str(await commands.run("import verify", code=1))
+
+
+async def has_timed_out(client):
+    return "ACTIVITY_TASK_TIMED_OUT" in await event_types(client, "order")
+
+
 async def verify_finds_an_attempt_that_has_failed_on_temporal(source, commands):
     await let_activity_wait(source)
     await commands.run("import finish")
@@ -193,6 +219,8 @@ def test_an_import_neither_doubles_nor_loses_activities_or_times(tmp_path):
         a_stopped_workflow_worker_does_not_vouch_for_its_process,
         no_activity_times_out_in_the_wait_without_consent,
         a_last_attempt_moves_before_it_times_out,
+        verify_finds_a_last_attempt_that_has_timed_out,
+        verify_finds_a_result_that_has_never_arrived,
         verify_finds_an_attempt_that_has_failed_on_temporal,
         a_waiting_backfill_is_not_taken_for_a_skipped_time,
         an_update_during_the_pause_loses_no_time,

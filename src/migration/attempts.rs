@@ -1,0 +1,61 @@
+//! What descriptions and histories tell of the attempts of activities around a hand-over.
+
+use proto::temporal::api::enums::v1::TimeoutType;
+use proto::temporal::api::failure::v1::failure::FailureInfo;
+use proto::temporal::api::history::v1::history_event::Attributes;
+use proto::temporal::api::history::v1::HistoryEvent;
+use proto::temporal::api::workflow::v1::PendingActivityInfo;
+use statemachine::time::{nanos_or_zero, SECOND};
+
+use crate::time_of;
+
+/// How late a server may fire a timeout.
+const TIMER_LAG_MAX: i64 = 2 * SECOND;
+
+/// Returns the earliest beginning of a timeout that had not fired before `ended`, or 0 if it is not set.
+fn before(ended: i64, timeout: Option<prost_types::Duration>) -> i64 {
+    match nanos_or_zero(timeout.as_ref()) {
+        0 => 0,
+        timeout => ended.saturating_sub(timeout).saturating_sub(TIMER_LAG_MAX),
+    }
+}
+
+/// Returns when a worker has last begun, continued or failed an attempt. A retry hides the start of the attempt before it.
+pub fn last_use(activity: &PendingActivityInfo) -> i64 {
+    let (options, ended) =
+        (activity.activity_options.clone().unwrap_or_default(), time_of(activity.last_attempt_complete_time));
+    let previous = activity.last_failure.as_ref().map_or(0, |failure| match &failure.failure_info {
+        Some(FailureInfo::TimeoutFailureInfo(info)) => match info.timeout_type() {
+            TimeoutType::StartToClose | TimeoutType::Heartbeat => {
+                before(ended, options.start_to_close_timeout).max(before(ended, options.heartbeat_timeout))
+            }
+            _ => 0,
+        },
+        _ => ended,
+    });
+    previous.max(time_of(activity.last_started_time)).max(time_of(activity.last_heartbeat_time))
+}
+
+/// An activity's last attempt, which has timed out.
+pub struct TimedOut<'h> {
+    pub activity_id: &'h str,
+    pub started: i64,
+    /// Its worker was there at least until this time, or its heartbeat timeout would have passed earlier.
+    pub last_use: i64,
+}
+
+/// Returns the attempts that have timed out after the first `moved` events.
+pub fn timed_out(history: &[HistoryEvent], moved: usize) -> impl Iterator<Item = TimedOut<'_>> {
+    let event = |id: i64| history.get(usize::try_from(id).ok()?.checked_sub(1)?);
+    history.iter().skip(moved).filter_map(move |end| {
+        let Attributes::ActivityTaskTimedOutEventAttributes(ids) = end.attributes.as_ref()? else { return None };
+        let Attributes::ActivityTaskScheduledEventAttributes(options) =
+            event(ids.scheduled_event_id)?.attributes.as_ref()?
+        else {
+            return None;
+        };
+        let started = time_of(event(ids.started_event_id)?.event_time);
+        let last_use = before(time_of(end.event_time), options.heartbeat_timeout).max(started);
+        Some(TimedOut { activity_id: &options.activity_id, started, last_use })
+    })
+}
