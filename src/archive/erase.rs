@@ -50,9 +50,23 @@ impl Archive {
         let mut walk = Walk::new(self, &folders, cursor, request.first_day).await?;
         let mut response = EraseFromArchiveResponse::default();
         if request.cursor.is_none() {
+            // This also records the runs whose files are lost, and may come back.
+            for workflow_id in request.workflow_ids.iter().cloned() {
+                let (run_id, closed_from) = (request.run_id.clone(), start_of(request.first_day));
+                self.remove_stubs(
+                    namespace,
+                    Remove { closed_from, closed_until, workflow_id, run_id, ..Default::default() },
+                )
+                .await?;
+            }
             response.problems = delete_unfinished(&folders, request.first_day).await?;
         }
         while let Some(found) = walk.next().await? {
+            walk.record_erasures().await?;
+            if found.is_given_up && found.bytes.is_none() {
+                response.given_up.push(folders.path(&folders.runs(found.id)));
+                continue;
+            }
             if found.is_lone_index(&folders).await? {
                 folders.storage.delete(&folders.index(found.id)).await?;
                 continue;
@@ -70,7 +84,6 @@ impl Archive {
             }
             response.files += 1;
         }
-        response.given_up = walk.given_up.iter().map(|file| folders.path(&folders.runs(file.id))).collect();
         Ok(EraseFromArchiveResponse { cursor: walk.into_cursor(), ..response })
     }
 
@@ -110,7 +123,8 @@ impl Archive {
     ) -> Result<(), ArchiveError> {
         for (run_id, workflow_id) in runs.clone() {
             folders.note_erased(file.day, &run_id).await?;
-            let remove = Remove { closed_until: i64::MAX, workflow_id, run_id, ..Default::default() };
+            let remove =
+                Remove { closed_until: i64::MAX, workflow_id, run_id, found_on: Some(file.day), ..Default::default() };
             self.remove_stubs(folders.namespace, remove).await?;
         }
         rewrite(folders, file).await

@@ -1,6 +1,5 @@
 //! Ops for all data shards: whether a namespace archives, that its waiting runs are due, and sweeps over its rows.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -28,54 +27,53 @@ pub(crate) fn page_of(committed: Committed) -> Result<SweepAnswer, Reject> {
     }
 }
 
+#[derive(Default)]
+pub(crate) struct Swept {
+    pub(crate) changed: u64,
+    /// The latest time at which a shard has applied a page.
+    time: i64,
+}
+
 impl Archive {
     /// Tells all data shards whether the namespace archives, without waiting for its sweep to do that.
     #[boxed]
     pub async fn configure_shards(&self, namespace: &Namespace, deadline: Instant) -> Result<(), ArchiveError> {
         match settings::for_shards(namespace) {
-            Some(op) => self.on_all_shards(&op, deadline).await.map(drop),
+            Some(op) => self.on_all_shards(|_| op.clone(), deadline).await.map(drop),
             None => Ok(()),
         }
     }
 
-    /// Returns the latest time at which a shard has applied the op.
-    async fn on_all_shards(&self, op: &Op, deadline: Instant) -> Result<i64, ArchiveError> {
-        let (mut done, mut time) = (BTreeSet::new(), 0);
-        while let Some(shard) = self.router.directory.data_shards().into_iter().find(|shard| !done.contains(shard)) {
-            match self.router.propose(Target::Shard(shard), op, deadline).await {
-                Err(RouteError::Split) if Instant::now() < deadline => sleep(CHECK_INTERVAL).await,
-                committed => {
-                    let committed = committed?;
-                    time = time.max(committed.time);
-                    page_of(committed)?;
-                    done.insert(shard);
-                }
-            }
-        }
-        Ok(time)
+    pub(crate) async fn on_all_shards(
+        &self,
+        page_from: impl Fn(Bytes) -> Op,
+        deadline: Instant,
+    ) -> Result<Swept, ArchiveError> {
+        let late = || RouteError::Unavailable { why: "the shards take too long".into() }.into();
+        self.sweep(page_from, &mut Cursor::default(), deadline).await?.ok_or_else(late)
     }
 
-    /// Proposes the pages of an op on all shards, from the cursor on. Returns the number of changed runs, or `None` if the
-    /// time has ended first.
+    /// Proposes the pages of an op on all shards, from the cursor on. Returns `None` if the time has ended first.
     pub(crate) async fn sweep(
         &self,
-        namespace: &Namespace,
-        page_from: impl Fn(Bytes) -> op::Kind,
+        page_from: impl Fn(Bytes) -> Op,
         cursor: &mut Cursor,
         end: Instant,
-    ) -> Result<Option<u64>, ArchiveError> {
+    ) -> Result<Option<Swept>, ArchiveError> {
         let is_left = |cursor: &Cursor, shard: &u32| cursor.shards.get(shard).is_none_or(|from| !from.is_empty());
-        let mut changed = 0;
+        let mut swept = Swept::default();
         while let Some(shard) = self.router.directory.data_shards().into_iter().find(|shard| is_left(cursor, shard)) {
             if Instant::now() >= end {
                 return Ok(None);
             }
-            let op = to_op(&namespace.id, page_from(cursor.shards.get(&shard).cloned().unwrap_or_default()));
+            let op = page_from(cursor.shards.get(&shard).cloned().unwrap_or_default());
             match self.router.propose(Target::Shard(shard), op, Instant::now() + CALL_TIMEOUT).await {
                 Err(RouteError::Split) => {}
                 committed => {
-                    let page = page_of(committed?)?;
-                    changed += u64::from(page.changed);
+                    let committed = committed?;
+                    swept.time = swept.time.max(committed.time);
+                    let page = page_of(committed)?;
+                    swept.changed += u64::from(page.changed);
                     cursor.shards.insert(shard, page.next);
                 }
             }
@@ -83,7 +81,7 @@ impl Archive {
                 sleep(PAGE_DELAY).await;
             }
         }
-        Ok(Some(changed))
+        Ok(Some(swept))
     }
 
     pub(crate) async fn backlog(&self, namespace: &Namespace, closed_until: i64) -> Result<Backlog, ArchiveError> {
@@ -110,7 +108,7 @@ impl Archive {
     ) -> Result<(Backlog, Cursor), ArchiveError> {
         self.check_storage(namespace).await?;
         let (flush, end) = (to_op(&namespace.id, op::Kind::Flush(Flush {})), Instant::now() + STEP_TIME);
-        let flushed_at = self.on_all_shards(&flush, Instant::now() + CALL_TIMEOUT).await?;
+        let flushed_at = self.on_all_shards(|_| flush.clone(), Instant::now() + CALL_TIMEOUT).await?.time;
         let closed_until = cursor.map_or(flushed_at, |cursor| cursor.closed_until);
         loop {
             let backlog = self.backlog(namespace, closed_until).await?;

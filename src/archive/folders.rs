@@ -21,7 +21,7 @@ use crate::ArchiveError;
 
 pub(crate) const RUNS: &str = "runs";
 pub(crate) const INDEX: &str = "parquet";
-pub(crate) const ERASED: &str = "erased";
+const ERASED: &str = "erased";
 /// A longer range takes several requests.
 const RANGE_BYTES_MAX: u64 = 128 << 20;
 

@@ -10,7 +10,7 @@ use crate::new_file::{settled, NewFile};
 use crate::record;
 
 /// Maximum number of runs in a file. A list reads the entries of a whole file at once.
-pub(crate) const RUNS_MAX: usize = 20_000;
+const RUNS_MAX: usize = 20_000;
 
 #[derive(Default)]
 pub(crate) struct Gathered {

@@ -2,24 +2,18 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use everstep_reads::query::literal::status_name;
 use parquet::basic::Compression;
 use parquet::data_type::{ByteArray, ByteArrayType, DataType, Int64Type};
 use parquet::errors::{ParquetError, Result};
 use parquet::file::properties::{EnabledStatistics, WriterProperties};
-use parquet::file::reader::SerializedFileReader;
 use parquet::file::writer::{SerializedFileWriter, SerializedRowGroupWriter};
-use parquet::record::reader::RowIter;
-use parquet::record::RowAccessor;
 use parquet::schema::parser::parse_message_type;
 use proto::temporal::api::enums::v1::IndexedValueType;
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use serde_json::Value;
 use statemachine::state::Namespace;
 use statemachine::time::nanos_of_timestamp;
-
-use crate::gather::RUNS_MAX;
 
 /// docs/archive.md describes the columns. Users' queries depend on their names and types.
 const SCHEMA: &str = "message run {
@@ -60,13 +54,6 @@ impl<T> Column<T> {
         column.typed::<D>().write_batch(&self.values, Some(&self.levels), None)?;
         column.close()
     }
-}
-
-/// Returns the workflow ids and run ids of an index, as far as it can be read.
-pub(crate) fn ids(index: Bytes) -> Vec<(String, String)> {
-    let Ok(reader) = SerializedFileReader::new(index) else { return Vec::new() };
-    let rows = RowIter::from_file_into(Box::new(reader)).map_while(Result::ok).take(RUNS_MAX);
-    rows.filter_map(|row| Some((row.get_string(1).ok()?.clone(), row.get_string(2).ok()?.clone()))).collect()
 }
 
 pub(crate) fn encode(namespace: &Namespace, runs: impl Iterator<Item = WorkflowExecutionInfo>) -> Result<Vec<u8>> {

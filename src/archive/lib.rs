@@ -11,6 +11,7 @@
 //! stubs of every restored moment stay true.
 
 mod erase;
+mod erased;
 mod error;
 mod flush;
 mod folders;
@@ -45,6 +46,8 @@ use tokio::sync::{Mutex, Semaphore};
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// A request of an administrator begins no further work after this time, and returns a cursor.
 const STEP_TIME: Duration = Duration::from_secs(5);
+/// Number of runs in one op.
+const PAGE_RUNS: usize = 256;
 /// Maximum number of lists that read the storage at once.
 const LISTS_MAX: usize = 4;
 /// A file ends with the run that reaches this size, or a thirty-second of the node's memory.

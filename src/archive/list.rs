@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use crate::folders::given_up;
 use crate::open::note_damage;
-use crate::runs_file::{info, is_among, Head};
+use crate::runs_file::{info, Head};
 use crate::{Archive, ArchiveError, CALL_TIMEOUT, STEP_TIME};
 
 impl Archive {
@@ -44,7 +44,7 @@ impl Archive {
             files.sort_by_key(|file| std::cmp::Reverse(file.last_close_time));
             // A file that was put back from a copy may have runs that were erased since.
             let erased = match files.first().and_then(|file| file.id) {
-                Some(id) => folders.erased(id.day).await?,
+                Some(id) => self.erased(&folders, id.day).await?.names,
                 None => BTreeSet::new(),
             };
             for File { id, last_close_time, digest, .. } in files {
@@ -62,8 +62,9 @@ impl Archive {
                     continue;
                 }
                 let entries = head.inspect_err(note_damage)?.contents.entries;
-                let kept = entries.iter().rev().filter(|entry| !is_among(entry, &erased));
-                blocking::in_place(|| kept.filter_map(info).for_each(|run| page.add(run)));
+                let runs = entries.iter().rev().filter_map(info);
+                let kept = runs.filter(|run| run.execution.as_ref().is_some_and(|ids| !erased.contains(&ids.run_id)));
+                blocking::in_place(|| kept.for_each(|run| page.add(run)));
             }
         }
         Ok(page.finish(None))

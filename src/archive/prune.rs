@@ -1,7 +1,7 @@
 //! Deletes an archive's oldest days: first the shards' stubs, so that none names a missing file, and then the objects.
 
 use everstep_base::{boxed, clock};
-use statemachine::archive::{day_of, op, start_of, PruneArchiveRequest, PruneArchiveResponse, Remove};
+use statemachine::archive::{day_of, op, start_of, to_op, PruneArchiveRequest, PruneArchiveResponse, Remove};
 use statemachine::state::Namespace;
 use statemachine::Reject;
 use tokio::time::Instant;
@@ -26,8 +26,8 @@ impl Archive {
         let mut cursor = self.after_uploads(namespace, request.cursor).await?;
         let (end, mut response) = (Instant::now() + STEP_TIME, PruneArchiveResponse::default());
         let closed_until = start_of(request.before_day) - 1;
-        let page = |from| op::Kind::Remove(Remove { closed_until, from, ..Default::default() });
-        if self.sweep(namespace, page, &mut cursor, end).await?.is_none() {
+        let page = |from| to_op(&namespace.id, op::Kind::Remove(Remove { closed_until, from, ..Default::default() }));
+        if self.sweep(page, &mut cursor, end).await?.is_none() {
             return Ok(PruneArchiveResponse { cursor: Some(cursor), ..response });
         }
         for folder in stored_days(&folders).await?.range(..request.before_day).flat_map(|day| folders.of_day(*day)) {

@@ -34,8 +34,8 @@ pub(crate) fn encode(kv: &dyn Kv, run: RunKey, plain: &mut Vec<u8>) -> Result<Bo
     Ok(row)
 }
 
-/// Returns the rows of a compressed record, in which its run is the latest of its workflow. `None` if it is no record.
-pub(crate) fn decode(record: &[u8], (namespace_id, workflow_id, run_id): (&str, &str, &str)) -> Option<MemoryKv> {
+/// Returns the rows of a compressed record, or `None` if it is none.
+pub(crate) fn rows(record: &[u8]) -> Option<MemoryKv> {
     let plain = snap::raw::Decoder::new().decompress_vec(record).ok()?;
     let (mut rest, mut kv) = (plain.as_slice(), MemoryKv::default());
     let part = |rest: &mut &[u8]| {
@@ -45,6 +45,12 @@ pub(crate) fn decode(record: &[u8], (namespace_id, workflow_id, run_id): (&str, 
     while !rest.is_empty() {
         kv.rows.insert(part(&mut rest)?, part(&mut rest)?);
     }
+    Some(kv)
+}
+
+/// Like `rows`, with the run as the latest of its workflow.
+pub(crate) fn decode(record: &[u8], (namespace_id, workflow_id, run_id): (&str, &str, &str)) -> Option<MemoryKv> {
+    let mut kv = rows(record)?;
     let mut txn = Txn::new(&kv);
     tables::put_current(&mut txn, namespace_id, workflow_id, &Current { run_id: run_id.into(), ..Default::default() });
     let writes = txn.into_writes();

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use everstep_base::boxed;
 use everstep_cluster::{RouteError, Target};
+use everstep_objectstore::KeyError;
 use everstep_reads::requests::Cost;
 use statemachine::archive::{op, to_op, File, Settle, Settled};
 use statemachine::tables::{self, WaitingKey};
@@ -15,10 +16,8 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout, Instant};
 
 use crate::gather::{gather, Gathered};
-use crate::{flush, new_file, Archive, ArchiveError, CALL_TIMEOUT};
+use crate::{flush, new_file, Archive, ArchiveError, CALL_TIMEOUT, PAGE_RUNS};
 
-/// Number of runs in one op.
-const PAGE_RUNS: usize = 256;
 /// Delay between ops, so that client requests are not held up.
 const PAGE_DELAY: Duration = Duration::from_millis(2);
 /// A file ends early if its runs take this long to read.
@@ -122,7 +121,14 @@ impl Archive {
             Some(error) => return Err(error),
             None => health.set_due(0),
         }
-        Ok(next)
+        // A wrong key must show before the first run is due. Keys that have fitted need no request.
+        match &self.storage {
+            Some(storage) => match timeout(CALL_TIMEOUT, storage.check_keys()).await {
+                Ok(Err(error)) if error.is::<KeyError>() => Err(error.into()),
+                _ => Ok(next),
+            },
+            None => Ok(next),
+        }
     }
 
     async fn read<T: Send + 'static>(
@@ -168,7 +174,8 @@ impl Archive {
         mut runs: &[Settled],
     ) -> Result<(), ArchiveError> {
         while !runs.is_empty() {
-            let page = Settle { file: file.clone(), runs: runs[..runs.len().min(PAGE_RUNS)].to_vec() };
+            let page =
+                Settle { file: file.clone(), runs: runs[..runs.len().min(PAGE_RUNS)].to_vec(), ..Default::default() };
             let committed = self.router.propose_locally(shard, &to_op(namespace_id, op::Kind::Settle(page))).await;
             let committed = committed.map_err(|error| RouteError::Unavailable { why: error.to_string() })?;
             runs = runs.get(flush::page_of(committed)?.changed as usize..).unwrap_or_default();

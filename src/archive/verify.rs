@@ -3,17 +3,45 @@
 use std::collections::BTreeSet;
 
 use everstep_base::{blocking, boxed};
-use statemachine::archive::{VerifyArchiveRequest, VerifyArchiveResponse};
+use statemachine::archive::{Cursor, LostFile, VerifyArchiveRequest, VerifyArchiveResponse};
 use statemachine::state::Namespace;
 use statemachine::Reject;
 
+use crate::erased::Erased;
 use crate::folders::{given_up, Folders, RUNS};
 use crate::runs_file::{again_if_damaged, digest, info, is_among, Head};
 use crate::walk::{Found, Walk};
-use crate::{lost, Archive, ArchiveError};
+use crate::{Archive, ArchiveError};
 
 /// Records are read together until they have this size.
 const PART_BYTES: u64 = 8 << 20;
+/// The walk pauses to look for the runs of lost files once there are so many of either.
+const LOST_FILES_MAX: usize = 50;
+const LOST_RUNS_MAX: u64 = 100_000;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Mode {
+    Check,
+    Repair,
+    /// Counts what `GiveUp` would lose.
+    Count,
+    GiveUp,
+}
+
+impl Mode {
+    fn of(request: &VerifyArchiveRequest) -> Self {
+        match (request.give_up.is_empty(), request.dry_run) {
+            (false, true) => Self::Count,
+            (false, false) => Self::GiveUp,
+            (true, false) if request.repair => Self::Repair,
+            (true, _) => Self::Check,
+        }
+    }
+
+    pub(crate) fn saves(self) -> bool {
+        matches!(self, Self::Repair | Self::GiveUp)
+    }
+}
 
 impl Archive {
     #[boxed]
@@ -32,68 +60,102 @@ impl Archive {
                 format!("{name:?} is no file of histories in this archive: give its whole name, as `verify` prints it");
             return Err(Reject::invalid_argument(why).into());
         }
-        if request.repair {
-            folders.storage.prepare_writes().await?;
-        }
-        folders.storage.check_key_object().await?;
-        let mut walk = Walk::new(self, &folders, request.cursor.clone().unwrap_or_default(), request.first_day).await?;
-        let mut response = VerifyArchiveResponse::default();
-        while let Some(found) = walk.next().await? {
-            let checked = match request.give_up.contains(&folders.path(&folders.runs(found.id))) {
-                true => self.give_up(&folders, &found, &mut response).await,
-                false => self.check_file(&folders, &found, &walk.erased, request.repair, &mut response).await,
-            };
-            if let Err(error) = checked {
-                response.problems.push(error.into_problem()?);
+        let (mode, mut response) = (Mode::of(&request), VerifyArchiveResponse::default());
+        match folders.storage.check_key_object().await.map_err(ArchiveError::from) {
+            Err(ArchiveError::Key(_)) if mode == Mode::Repair => {
+                folders.storage.prepare_writes().await?;
+                folders.storage.check_key_object().await?;
+                response.has_new_key_object = true;
             }
-            response.files += 1;
+            checked => checked?,
         }
-        for row in Vec::from_iter(walk.given_up.iter().filter_map(|file| file.row.as_ref())) {
-            let saved = match request.repair {
-                true => self.save_runs(&folders, row).await,
-                false => self.check_given_up(&folders, row).await.map(|()| 0),
-            };
-            match saved {
-                Ok(runs) => response.requeued += runs,
-                Err(error) => response.problems.push(error.into_problem()?),
-            }
-        }
-        response.problems.extend(walk.strays.iter().map(|name| format!("{name} is no index of this archive")));
-        response.cursor = walk.into_cursor();
+        response.cursor = match request.cursor.clone().filter(|cursor| cursor.next_stub.is_some()) {
+            Some(cursor) => self.trace_lost_runs(&folders, cursor, mode, &mut response).await?,
+            None => self.check_files(&folders, request, &mut response).await?,
+        };
         if response.cursor.is_none() {
             response.backlog = Some(self.backlog(namespace, i64::MAX).await?);
         }
         Ok(response)
     }
 
+    /// Returns the cursor, unless all files are checked and none is lost.
+    async fn check_files(
+        &self,
+        folders: &Folders<'_>,
+        request: VerifyArchiveRequest,
+        response: &mut VerifyArchiveResponse,
+    ) -> Result<Option<Cursor>, ArchiveError> {
+        let (mode, mut cursor) = (Mode::of(&request), request.cursor.unwrap_or_default());
+        let (mut lost, mut paused_at) = (std::mem::take(&mut cursor.lost), None);
+        let mut walk = Walk::new(self, folders, cursor, request.first_day).await?;
+        while let Some(found) = walk.next().await? {
+            let path = folders.path(&folders.runs(found.id));
+            if mode == Mode::Repair {
+                walk.record_erasures().await?;
+            } else if mode == Mode::Check && !std::mem::take(&mut walk.erased.unrecorded).is_empty() {
+                let records = folders.path(&folders.erased_folder(found.id.day));
+                response.problems.push(format!("{records} lacks records of erasures; `--repair` mends that"));
+            }
+            let checked = match mode {
+                Mode::Check | Mode::Repair => {
+                    self.check_file(folders, &found, &walk.erased, mode.saves(), response).await
+                }
+                _ if !request.give_up.contains(&path) => continue,
+                _ if found.bytes.is_none() => Ok(Some(String::new())),
+                _ => Err(ArchiveError::Damaged(format!(
+                    "{path} is not missing, so it is not given up; run `--repair`, and move it away first"
+                ))),
+            };
+            match checked {
+                Ok(Some(problem)) if found.row.is_some() => {
+                    lost.push(LostFile { file: found.row, path, problem, ..Default::default() });
+                }
+                Ok(_) => {}
+                Err(error) => response.problems.push(error.into_problem()?),
+            }
+            response.files += u64::from(found.bytes.is_some() || !found.is_given_up);
+            let runs: u64 = lost.iter().flat_map(|lost| &lost.file).map(|file| u64::from(file.runs)).sum();
+            if lost.len() >= LOST_FILES_MAX || runs >= LOST_RUNS_MAX {
+                paused_at = Some(found.id);
+                break;
+            }
+        }
+        if request.give_up.is_empty() {
+            response.problems.extend(walk.strays.iter().map(|name| format!("{name} is no index of this archive")));
+        }
+        let first_stub = (!lost.is_empty()).then(|| Cursor {
+            last: paused_at,
+            next_stub: Some(Default::default()),
+            ..Cursor::default()
+        });
+        Ok(walk.into_cursor().or(first_stub).map(|cursor| Cursor { lost, ..cursor }))
+    }
+
+    /// Returns the problem of a file that may have lost runs. It is empty if the file was given up.
     async fn check_file(
         &self,
         folders: &Folders<'_>,
         found: &Found,
-        erased: &BTreeSet<String>,
+        Erased { names: erased, is_pruned, .. }: &Erased,
         repair: bool,
         response: &mut VerifyArchiveResponse,
-    ) -> Result<(), ArchiveError> {
-        if found.is_lone_index(folders).await? {
+    ) -> Result<Option<String>, ArchiveError> {
+        if found.is_given_up && found.bytes.is_none() || found.is_lone_index(folders).await? {
             response.repaired += u64::from(check_lone_index(folders, found, repair).await?);
-            return Ok(());
+            return Ok(found.is_given_up.then(String::new));
         }
-        if erased.contains(&given_up(found.id)) {
-            let record = folders.path(&format!("{}/{}", folders.erased_folder(found.id.day), given_up(found.id)));
-            let why = format!("it was given up, so erasures have skipped it; repeat them, and delete {record}");
-            return Err(folders.damaged(&folders.runs(found.id), &why));
+        let problem = |what| Err(ArchiveError::Damaged(format!("{} {what}", folders.path(&folders.runs(found.id)))));
+        if *is_pruned && found.row.is_none() {
+            return problem("belongs to a day that was pruned; run `everstep archive prune` again");
+        } else if found.is_given_up && !repair {
+            return problem("was given up, and is back; `--repair` takes it into the archive again");
+        } else if found.is_given_up {
+            folders.storage.delete(&format!("{}/{}", folders.erased_folder(found.id.day), given_up(found.id))).await?;
         }
-        let head = match (again_if_damaged(|| check_runs(folders, found)).await, &found.row) {
-            (Err(ArchiveError::Damaged(problem)), Some(row)) => {
-                let advice = if repair {
-                    response.requeued += self.save_runs(folders, row).await?;
-                    "put a copy back, or see `--give-up`"
-                } else {
-                    "run `--repair` to save what is left of it, and then put a copy back, or see `--give-up`"
-                };
-                return Err(ArchiveError::Damaged(format!("{problem} ({}); {advice}", lost::describe(row))));
-            }
-            (checked, _) => checked?,
+        let head = match again_if_damaged(|| check_runs(folders, found)).await {
+            Err(ArchiveError::Damaged(problem)) if found.row.is_some() => return Ok(Some(problem)),
+            checked => checked?,
         };
         let entries = || head.contents.entries.iter();
         match check_rest(folders, found, &head, erased).await {
@@ -109,27 +171,7 @@ impl Archive {
             response.runs +=
                 entries().filter(|entry| !entry.info.is_empty() && !is_among(entry, erased)).count() as u64;
         }
-        Ok(())
-    }
-
-    async fn give_up(
-        &self,
-        folders: &Folders<'_>,
-        found: &Found,
-        response: &mut VerifyArchiveResponse,
-    ) -> Result<(), ArchiveError> {
-        if folders.has_runs(found.id).await? {
-            let path = folders.path(&folders.runs(found.id));
-            return Err(ArchiveError::Damaged(format!(
-                "{path} is not missing, so it is not given up; run `--repair`, and move it away first"
-            )));
-        }
-        if let Some(row) = &found.row {
-            response.requeued += self.save_runs(folders, row).await?;
-        }
-        lost::give_up(folders, found.id).await?;
-        response.repaired += 1;
-        Ok(())
+        Ok(None)
     }
 }
 

@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use statemachine::archive::{Cursor, File, FileId};
 use tokio::time::Instant;
 
-use crate::folders::{day_folder, given_up, parse_day, parse_number, Folders, ERASED, INDEX, RUNS};
+use crate::erased::Erased;
+use crate::folders::{day_folder, given_up, parse_day, parse_number, Folders, INDEX, RUNS};
 use crate::{Archive, ArchiveError, STEP_TIME};
 
 /// What is known of a file before it is read.
@@ -17,6 +18,7 @@ pub(crate) struct Found {
     pub(crate) row: Option<File>,
     /// The size in the storage's listing.
     pub(crate) bytes: Option<u64>,
+    pub(crate) is_given_up: bool,
 }
 
 impl Found {
@@ -39,12 +41,10 @@ pub(crate) struct Walk<'a> {
     files: BTreeMap<u64, Found>,
     is_cut: bool,
     has_begun: bool,
-    /// The ids of the current day's erased runs.
-    pub(crate) erased: BTreeSet<String>,
+    /// Of the current day.
+    pub(crate) erased: Erased,
     /// Parquet files that are no indexes, but that a query over the archive would read.
     pub(crate) strays: Vec<String>,
-    /// The missing files that the walk leaves out, because they were given up.
-    pub(crate) given_up: Vec<Found>,
 }
 
 impl<'a> Walk<'a> {
@@ -71,7 +71,6 @@ impl<'a> Walk<'a> {
             has_begun,
             erased,
             strays,
-            given_up: Vec::new(),
         })
     }
 
@@ -81,15 +80,20 @@ impl<'a> Walk<'a> {
         while !self.is_cut {
             if let Some((_, found)) = self.files.pop_first() {
                 self.cursor.last = Some(found.id);
-                if found.bytes.is_some() || !self.erased.contains(&given_up(found.id)) {
-                    return Ok(Some(found));
-                }
-                self.given_up.push(found);
+                return Ok(Some(Found { is_given_up: self.erased.names.contains(&given_up(found.id)), ..found }));
             } else if !self.open_day().await? {
                 break;
             }
         }
         Ok(None)
+    }
+
+    /// Records in the storage those of the current day's erasures that only the shards know.
+    pub(crate) async fn record_erasures(&mut self) -> Result<(), ArchiveError> {
+        for run_id in std::mem::take(&mut self.erased.unrecorded) {
+            self.folders.note_erased(self.cursor.last.unwrap_or_default().day, &run_id).await?;
+        }
+        Ok(())
     }
 
     /// Returns where the next request goes on, unless the walk is complete.
@@ -109,7 +113,7 @@ impl<'a> Walk<'a> {
             let number = row.id.unwrap_or_default().number;
             self.file(day, number).row = Some(row);
         }
-        self.erased.clear();
+        self.erased = self.archive.erased(self.folders, day).await?;
         let resumed = self.cursor.last.filter(|last| last.day == day);
         for folder in self.folders.of_day(day) {
             for object in self.folders.storage.list(&folder).await? {
@@ -117,8 +121,6 @@ impl<'a> Walk<'a> {
                     self.file(day, number).bytes = Some(object.bytes);
                 } else if let Some(number) = parse_number(&object.name, INDEX) {
                     self.file(day, number);
-                } else if let Some((ERASED, run_id)) = object.name.split_once('/') {
-                    self.erased.insert(run_id.into());
                 } else if object.name.ends_with(INDEX) && resumed.is_none() {
                     self.strays.push(self.folders.path(&format!("{folder}/{}", object.name)));
                 }

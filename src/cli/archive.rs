@@ -15,6 +15,7 @@ use serde_json::json;
 use statemachine::archive::archive_service_client::ArchiveServiceClient;
 use statemachine::archive::{
     day_of, start_of, Backlog, EraseFromArchiveRequest, FlushArchiveRequest, PruneArchiveRequest, VerifyArchiveRequest,
+    VerifyArchiveResponse,
 };
 
 use super::cluster::refusal;
@@ -25,7 +26,7 @@ use super::connection::Connection;
 const CALL_TIMEOUT: Duration = Duration::from_secs(20 * 60);
 /// A flush gives up if no run is archived for this long.
 const FLUSH_PATIENCE: Duration = Duration::from_secs(60);
-/// A command ends early after this many problems.
+/// A command prints at most this many problems.
 const PROBLEMS_MAX: usize = 10_000;
 
 #[derive(clap::Args)]
@@ -52,9 +53,11 @@ enum Command {
         #[arg(long)]
         repair: bool,
         /// Give up a missing file, by the name that this command prints: lists and the index go on without those of its runs
-        /// that could not be saved. Run --repair before you move a damaged file away.
-        #[arg(long, value_name = "FILE")]
+        /// that cannot be saved. Counts them, and asks first. Run --repair before you move a damaged file away.
+        #[arg(long, value_name = "FILE", conflicts_with_all = ["repair", "since"])]
         give_up: Vec<String>,
+        #[command(flatten)]
+        confirm: Confirm,
         #[command(flatten)]
         connection: Connection,
     },
@@ -127,7 +130,8 @@ pub(super) async fn run(Args { command, output }: Args) -> anyhow::Result<ExitCo
             .await
             .and_then(|()| output.result("No closed workflow waits for the archive."))
             .map(|()| true),
-        Command::Verify { since, repair, give_up, .. } => client.verify(&since, repair, give_up).await,
+        Command::Verify { give_up, confirm, .. } if !give_up.is_empty() => client.give_up(give_up, &confirm).await,
+        Command::Verify { since, repair, .. } => client.verify(&since, repair).await,
         Command::Erase { workflow_id, run_id, since, confirm, .. } => {
             client.erase(workflow_id, run_id.unwrap_or_default(), &since, &confirm).await
         }
@@ -142,6 +146,10 @@ fn counted(count: u64, noun: &str) -> String {
 
 fn problem_list(problems: &[String]) -> String {
     String::from_iter(problems.iter().map(|problem| format!("  {problem}\n")))
+}
+
+fn given_up_list(files: &BTreeMap<String, u64>) -> String {
+    String::from_iter(files.iter().map(|(file, runs)| format!("  {file}: {} lost\n", counted(*runs, "run"))))
 }
 
 fn backlog_text(backlog: &Backlog) -> String {
@@ -182,50 +190,76 @@ impl Client {
         }
     }
 
-    /// Returns whether the archive is sound.
-    async fn verify(&mut self, since: &Since, repair: bool, give_up: Vec<String>) -> anyhow::Result<bool> {
-        let (namespace, first_day) = (self.namespace.clone(), since.since.unwrap_or_default());
-        let mut request = VerifyArchiveRequest { namespace, first_day, repair, give_up, cursor: None };
-        let (mut files, mut runs, mut repaired, mut requeued, mut problems) = (0, 0, 0, 0, Vec::new());
-        let mut backlog = loop {
-            let response = self.service.verify_archive(request.clone()).await.map_err(refusal)?.into_inner();
-            (files, runs, repaired) = (files + response.files, runs + response.runs, repaired + response.repaired);
-            requeued += response.requeued;
-            problems.extend(response.problems);
-            request.cursor = response.cursor.filter(|_| problems.len() < PROBLEMS_MAX);
-            if request.cursor.is_none() {
-                break response.backlog.unwrap_or_default();
+    /// Returns the sum of all responses, once the runs of lost files are uploaded again.
+    async fn verify_pages(&mut self, mut request: VerifyArchiveRequest) -> anyhow::Result<VerifyArchiveResponse> {
+        let mut all = VerifyArchiveResponse::default();
+        request.namespace.clone_from(&self.namespace);
+        loop {
+            let page = self.service.verify_archive(request.clone()).await.map_err(refusal)?.into_inner();
+            (all.files, all.runs, all.backlog) = (all.files + page.files, all.runs + page.runs, page.backlog);
+            (all.repaired, all.requeued) = (all.repaired + page.repaired, all.requeued + page.requeued);
+            all.has_new_key_object |= page.has_new_key_object;
+            all.given_up.extend(page.given_up);
+            all.problems.extend(page.problems.into_iter().take(PROBLEMS_MAX - all.problems.len()));
+            match &page.cursor {
+                None => break,
+                Some(cursor) if cursor.next_stub.is_some() => eprintln!("Looking for the runs of lost files."),
+                Some(_) => eprintln!("Checked {}.", counted(all.files, "file")),
             }
-            eprintln!("Checked {}.", counted(files, "file"));
-        };
-        let mut text = match problems.len() as u64 {
-            0 => format!(
-                "The archive{} is intact: {} in {}.\n",
-                since.text(),
-                counted(runs, "run"),
-                counted(files, "file")
-            ),
-            count => format!(
-                "The archive has {} in {}:\n{}",
-                counted(count, "problem"),
-                counted(files, "file"),
-                problem_list(&problems)
-            ),
-        };
-        text += &if repaired > 0 { format!("Repaired {}.\n", counted(repaired, "file")) } else { String::new() };
-        if !request.give_up.is_empty() {
-            text += "The runs of a file that is given up are LOST, unless they were uploaded again.\n";
+            request.cursor = page.cursor;
         }
-        if requeued > 0 {
+        if all.requeued > 0 {
             self.flush(true)
                 .await
                 .context("the runs of lost files stay in the cluster until they are uploaded again")?;
-            text += &format!("Uploaded {} of lost files again.\n", counted(requeued, "run"));
-            backlog = Backlog::default();
+            all.backlog = None;
+        }
+        Ok(all)
+    }
+
+    /// Returns whether the archive is sound.
+    async fn verify(&mut self, since: &Since, repair: bool) -> anyhow::Result<bool> {
+        let first_day = since.since.unwrap_or_default();
+        let found = self.verify_pages(VerifyArchiveRequest { first_day, repair, ..Default::default() }).await?;
+        let (runs, files) = (counted(found.runs, "run"), counted(found.files, "file"));
+        let what = if found.given_up.values().any(|runs| *runs > 0) { "What is left of the" } else { "The" };
+        let verdict = match found.problems.len() as u64 {
+            0 => format!("{what} archive{} is intact: {runs} in {files}.\n", since.text()),
+            count => format!("The archive has {} in {files}:\n", counted(count, "problem")),
+        };
+        self.report(verdict, found)
+    }
+
+    /// Returns whether all files were given up.
+    async fn give_up(&mut self, give_up: Vec<String>, confirm: &Confirm) -> anyhow::Result<bool> {
+        let request = VerifyArchiveRequest { give_up, ..Default::default() };
+        let planned = self.verify_pages(VerifyArchiveRequest { dry_run: true, ..request.clone() }).await?;
+        ensure!(planned.problems.is_empty(), planned.problems.join("\n"));
+        if let Some(file) = request.give_up.iter().find(|file| !planned.given_up.contains_key(*file)) {
+            bail!("the cluster knows no file {file:?}: give its whole name, as `verify` prints it");
+        }
+        let files = given_up_list(&planned.given_up);
+        confirm.ask(&format!("This saves what it can, and deletes the index of these files:\n{files}"))?;
+        let done = self.verify_pages(request).await?;
+        self.report(String::new(), done)
+    }
+
+    /// Returns whether there is no problem.
+    fn report(&self, verdict: String, found: VerifyArchiveResponse) -> anyhow::Result<bool> {
+        let VerifyArchiveResponse { files, runs, repaired, requeued, problems, given_up, has_new_key_object, .. } =
+            found;
+        let (mut text, backlog) = (verdict + &problem_list(&problems), found.backlog.unwrap_or_default());
+        text.extend((!given_up.is_empty()).then(|| format!("Given up:\n{}", given_up_list(&given_up))));
+        text.extend((repaired > 0).then(|| format!("Repaired {}.\n", counted(repaired, "file"))));
+        text.extend((requeued > 0).then(|| format!("Uploaded {} of lost files again.\n", counted(requeued, "run"))));
+        if has_new_key_object {
+            text +=
+                "Wrote the lost key object again, for the keys of the called node ONLY: add any other key again, and \
+                     remove a retired one.\n";
         }
         let json = json!({
             "files": files, "runs": runs, "repaired": repaired, "uploaded_again": requeued, "problems": problems,
-            "waiting": backlog.runs,
+            "given_up": given_up, "new_key_object": has_new_key_object, "waiting": backlog.runs,
         });
         self.output.print(&(text + &backlog_text(&backlog)), &json)?;
         Ok(problems.is_empty())
@@ -261,8 +295,8 @@ impl Client {
             files += response.files;
             erased.extend(response.erased);
             given_up.extend(response.given_up);
-            problems.extend(response.problems);
-            request.cursor = response.cursor.filter(|_| problems.len() < PROBLEMS_MAX);
+            problems.extend(response.problems.into_iter().take(PROBLEMS_MAX - problems.len()));
+            request.cursor = response.cursor;
             if request.cursor.is_none() {
                 break;
             }
@@ -274,8 +308,10 @@ impl Client {
             counted(files, "file"),
             since.text()
         );
-        let not_found =
-            Vec::from_iter(request.workflow_ids.iter().filter(|id| !erased.values().any(|found| found == *id)));
+        let (not_found, in_lost_files): (Vec<_>, Vec<_>) = (request.workflow_ids.iter())
+            .filter(|id| !erased.values().any(|found| found == *id))
+            .partition(|id| planned.archived.get(*id).is_none_or(|runs| *runs == 0));
+        text.extend(in_lost_files.iter().map(|id| format!("Recorded {id:?} as erased; no sound file has it.\n")));
         text.extend(not_found.iter().map(|id| format!("Erased no archived run of {id:?}.\n")));
         text.extend(planned.in_cluster.iter().map(|id| {
             format!("The cluster still has {id:?}: `temporal workflow delete` removes it there, and ends it if it is running.\n")
@@ -293,7 +329,7 @@ impl Client {
             "given_up": given_up,
         });
         self.output.print(&text, &json)?;
-        if erased.is_empty() && problems.is_empty() {
+        if erased.is_empty() && in_lost_files.is_empty() && problems.is_empty() {
             bail!("nothing was erased");
         }
         Ok(problems.is_empty())

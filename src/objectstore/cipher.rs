@@ -123,6 +123,19 @@ impl Cipher {
         let [start, end] = [plain.start, plain.end].map(|at| (at - first * CHUNK_BYTES) as usize);
         (end <= all.len()).then(|| Bytes::from(all).slice(start..end))
     }
+
+    /// Returns the plain bytes of the chunks in `stored`, with zeros for each that is not authentic.
+    pub(super) fn decrypt_remains(&self, stored: &[u8]) -> Bytes {
+        let mut all = Vec::with_capacity(stored.len());
+        for start in (0..self.plain_bytes).step_by(CHUNK_BYTES as usize) {
+            let plain = start..self.plain_bytes.min(start + CHUNK_BYTES);
+            let Range { start, end } = self.stored_range(&plain);
+            let Some(chunk) = stored.get(start as usize..end as usize) else { break };
+            all.extend_from_slice(&self.decrypt(&plain, chunk).unwrap_or_default());
+            all.resize(plain.end as usize, 0);
+        }
+        all.into()
+    }
 }
 
 /// Encrypts an object of a known size, piece by piece.

@@ -161,6 +161,16 @@ impl Storage {
         self.decrypt(name, &cipher, &(0..cipher.plain_bytes), &stored[HEADER_BYTES as usize..]).map(Some)
     }
 
+    /// Reads what is left of an object that may be damaged, at its own offsets. The caller must check what it uses. An object that
+    /// is missing or larger than 1 GiB is empty.
+    #[boxed]
+    pub async fn read_remains(&self, name: &str) -> anyhow::Result<Bytes> {
+        let key = self.guard.for_reading(&self.raw).await?.into_data_key();
+        let stored = self.raw.read_at_most(name, 1 << 30).await?.unwrap_or_default();
+        let Some((key, header)) = key.zip(Header::decode(&stored)) else { return Ok(stored) };
+        Ok(compute(stored.len(), || Cipher::new(&key, Path::from(name).as_ref(), &header).decrypt_remains(&stored)))
+    }
+
     /// Reads a range of an object, with two requests if it is encrypted and one otherwise. Returns `None` if the object does
     /// not exist. An object that ends before the range does is [`Damaged`].
     #[boxed]

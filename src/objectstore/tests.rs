@@ -343,3 +343,14 @@ fn a_new_key_file_is_private_and_replaces_none() {
     assert_eq!(std::os::unix::fs::MetadataExt::mode(&fs_err::metadata(&path).unwrap()) & 0o777, 0o600);
     assert_eq!(format!("{:?}", Keys::read(&[path]).unwrap()), format!("Keys([key {id}])"));
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_sound_chunks_of_a_changed_and_cut_object_remain() {
+    let (bucket, chunk) = (Bucket::new(), CHUNK_BYTES as usize);
+    bucket.open(&[1]).write("a", vec![7; 3 * chunk].into()).await.unwrap();
+    let mut stored = bucket.get("a").await.to_vec();
+    stored[HEADER_BYTES as usize] ^= 1;
+    stored.pop();
+    bucket.put("a", stored).await;
+    assert_eq!(bucket.open(&[1]).read_remains("a").await.unwrap(), [vec![0; chunk], vec![7; chunk]].concat());
+}

@@ -7,7 +7,7 @@ use everstep::config::Config;
 use everstep::node::Node;
 use proto::everstep::archive::v1::archive_service_client::ArchiveServiceClient;
 use proto::everstep::archive::v1::{
-    EraseFromArchiveRequest, FlushArchiveRequest, PruneArchiveRequest, VerifyArchiveRequest,
+    EraseFromArchiveRequest, FlushArchiveRequest, PruneArchiveRequest, VerifyArchiveRequest, VerifyArchiveResponse,
 };
 use proto::temporal::api::common::v1::{Payload, Payloads, WorkflowExecution};
 use proto::temporal::api::enums::v1::ArchivalState::{self, Disabled, Enabled, Unspecified};
@@ -160,22 +160,25 @@ impl Archived {
         }
     }
 
-    async fn problems(&self, repair: bool) -> String {
-        let (mut request, mut problems) =
-            (VerifyArchiveRequest { namespace: "default".into(), repair, ..Default::default() }, Vec::new());
+    /// Returns the last response, with the problems of all.
+    async fn verify(&self, request: VerifyArchiveRequest) -> VerifyArchiveResponse {
+        let (mut request, mut problems) = (VerifyArchiveRequest { namespace: "default".into(), ..request }, Vec::new());
         loop {
             let response = self.service.clone().verify_archive(request.clone()).await.expect("it is read").into_inner();
-            problems.extend(response.problems);
-            let Some(cursor) = response.cursor else { return problems.join("\n") };
+            problems.extend(response.problems.clone());
+            let Some(cursor) = response.cursor else { return VerifyArchiveResponse { problems, ..response } };
             request.cursor = Some(cursor);
         }
+    }
+
+    async fn problems(&self, repair: bool) -> String {
+        self.verify(VerifyArchiveRequest { repair, ..Default::default() }).await.problems.join("\n")
     }
 
     /// Returns the problems.
     async fn give_up(&self, file: &Path) -> String {
         let give_up = vec![file.display().to_string()];
-        let request = VerifyArchiveRequest { namespace: "default".into(), give_up, ..Default::default() };
-        self.service.clone().verify_archive(request).await.expect("it is read").into_inner().problems.concat()
+        self.verify(VerifyArchiveRequest { give_up, ..Default::default() }).await.problems.concat()
     }
 
     /// Returns the number of erased runs.
@@ -354,10 +357,11 @@ async fn an_erasure_leaves_nothing_of_its_workflow_and_all_of_the_others() {
     assert_eq!([it.list("").await.expect("a list"), it.problems(false).await], ["kept-2 kept-1", ""]);
 
     fs_err::write(&file, before).expect("an older version comes back");
+    fs_err::remove_dir_all(file.with_file_name("erased")).expect("with its whole folder");
     assert_eq!(it.list("").await.expect("a list"), "kept-2 kept-1");
     assert!(it.problems(false).await.contains("still has a run that was erased"));
     assert_eq!(it.problems(true).await, "");
-    assert!(!it.has_text("ZQXJV"));
+    assert!(!it.has_text("ZQXJV") && file.with_file_name("erased").exists());
     let request = PruneArchiveRequest { namespace: "default".into(), before_day: u32::MAX, ..Default::default() };
     assert!(refusal(it.service.clone().prune_archive(request).await).1.contains("only days that are over"));
 }
@@ -373,14 +377,32 @@ async fn a_lost_file_can_be_given_up() {
     assert!(it.give_up(&file).await.contains("is not missing"));
     let away = it.directory.path().join("away");
     fs_err::rename(&file, &away).expect("it is lost");
+    let (name, dry_run) = (file.display().to_string(), true);
+    let planned = it.verify(VerifyArchiveRequest { give_up: vec![name.clone()], dry_run, ..Default::default() }).await;
+    assert_eq!(planned.given_up, [(name, 1)].into());
     assert_eq!(refusal(it.list("").await).0, Code::DataLoss);
     assert_eq!(
         [it.give_up(&file).await, it.problems(false).await, it.list("").await.expect("a list")],
         ["", "", "kept"]
     );
     assert_eq!((it.erase("kept").await, it.has_text("lost")), (1, false));
+    assert_eq!(it.verify(Default::default()).await.given_up, planned.given_up);
+    it.erase("lost").await;
     fs_err::rename(&away, &file).expect("it is found");
-    assert!(it.problems(true).await.contains("erasures have skipped it"));
+    assert!(it.problems(false).await.contains("is back") && it.has_text("LOST"));
+    assert_eq!([it.problems(true).await, it.problems(false).await], [""; 2]);
+    assert!(!it.has_text("LOST"));
+}
+
+#[tokio::test]
+async fn a_pruned_day_that_comes_back_is_a_problem() {
+    let it = Archived::enabled().await;
+    it.close("a").await;
+    let request = PruneArchiveRequest { namespace: "default".into(), before_day: 10, ..Default::default() };
+    it.service.clone().prune_archive(request).await.expect("it is pruned");
+    let today = files_below(&it.root(), "runs").remove(0).with_file_name("");
+    fs_err::rename(&today, today.with_file_name("day=1970-01-10")).expect("it moves");
+    assert!(it.problems(false).await.contains("a day that was pruned"));
 }
 
 #[tokio::test]
@@ -429,7 +451,7 @@ async fn sound_records_are_saved_from_a_damaged_file_and_from_a_second_copy() {
 }
 
 #[tokio::test]
-async fn records_are_saved_without_their_table_of_contents() {
+async fn records_are_saved_without_their_table_of_contents_and_index() {
     let it = Archived::enabled().await;
     it.close("sound").await;
     let history = it.history("sound", "").await.expect("a history");
@@ -437,6 +459,7 @@ async fn records_are_saved_without_their_table_of_contents() {
     let file = files_below(&it.root(), "runs").remove(0);
     let mut data = fs_err::read(&file).expect("a file");
     data[60] ^= 1;
+    fs_err::remove_file(file.with_extension("parquet")).expect("it is lost");
     fs_err::write(&file, data).expect("it is damaged");
     assert!(it.problems(true).await.contains("table of contents"));
     fs_err::remove_file(&file).expect("it is moved away");
@@ -470,7 +493,8 @@ async fn a_lost_key_object_is_no_damage_and_is_written_again() {
     fs_err::remove_dir_all(it.root().join("everstep-keys")).expect("it is lost");
     let request = VerifyArchiveRequest { namespace: "default".into(), ..Default::default() };
     assert!(refusal(it.service.clone().verify_archive(request).await).1.contains("put a copy back"));
-    assert_eq!([it.problems(true).await, it.problems(false).await], [""; 2]);
+    assert!(it.verify(VerifyArchiveRequest { repair: true, ..Default::default() }).await.has_new_key_object);
+    assert_eq!(it.problems(false).await, "");
 }
 
 #[tokio::test]
@@ -494,4 +518,19 @@ async fn an_erasure_is_refused_while_a_run_could_be_archived_later() {
     let request =
         EraseFromArchiveRequest { namespace: "default".into(), workflow_ids: vec!["a".into()], ..Default::default() };
     assert!(refusal(it.service.clone().erase_from_archive(request).await).1.contains("enable archival first"));
+}
+
+#[tokio::test]
+async fn a_repair_goes_on_after_many_lost_files() {
+    let it = Archived::enabled().await;
+    for number in 0..52 {
+        it.close(&number.to_string()).await;
+        it.flush().await.expect("it is uploaded");
+    }
+    files_below(&it.root(), "runs").into_iter().try_for_each(fs_err::remove_file).expect("they are lost");
+    assert_eq!(it.problems(true).await.matches("lost without a copy: 0").count(), 52);
+    it.expire().await;
+    for number in 0..52 {
+        it.history(&number.to_string(), "").await.expect("it is saved");
+    }
 }

@@ -2,12 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use prost::bytes::Bytes;
 use statemachine::archive::{file_of, Backlog, File, FileId, Stub};
 use statemachine::tables::{self, prefix_end, StubKey, Table, WaitingKey};
 use statemachine::Kv;
 
 use super::{
-    ArchiveFiles, Cost, CountStubs, CountWaiting, FoundStub, GetStub, InTime, ListArchiveFiles, Read, Search, StubCount,
+    ArchiveFiles, Cost, CountStubs, CountWaiting, ErasedRuns, FindStubs, FoundStub, GetStub, InTime, ListArchiveFiles,
+    ListErased, ListedStub, Read, Search, StubCount, StubPage,
 };
 use crate::page::out_of_time;
 use crate::Decided;
@@ -16,6 +18,9 @@ use crate::Decided;
 const FILES_MAX: usize = 10_000;
 /// Maximum number of a shard's waiting runs that are counted.
 const WAITING_MAX: u64 = 100_000;
+/// A shard's page ends when it has so many runs, or after so many rows.
+const PAGE_RUNS_MAX: usize = 5000;
+const PAGE_ROWS_MAX: usize = 1_000_000;
 
 impl Read for GetStub {
     type Output = FoundStub;
@@ -103,5 +108,109 @@ impl Search for CountWaiting {
     fn merge(&self, one: Self::Output, other: Self::Output) -> Self::Output {
         let oldest = [one.oldest, other.oldest].into_iter().filter(|time| *time != 0).min().unwrap_or_default();
         Backlog { runs: one.runs + other.runs, oldest, is_partial: one.is_partial || other.is_partial }
+    }
+}
+
+/// Returns the key up to which two shards' pages are both complete.
+fn common_end(one: Bytes, other: Bytes) -> Bytes {
+    [one, other].into_iter().filter(|next| !next.is_empty()).min().unwrap_or_default()
+}
+
+impl Read for ListErased {
+    type Output = ErasedRuns;
+    const COST: Cost = Cost::Long;
+
+    fn run(&self, rows: &dyn Kv, _: InTime<'_>) -> Decided<Self::Output> {
+        let prefix = tables::erased_on(&self.namespace_id, self.day).done();
+        let pruned_until = tables::namespace_here(rows, &self.namespace_id)?.archive_pruned_until;
+        let mut page = ErasedRuns { pruned_until, ..Default::default() };
+        rows.scan(prefix.as_slice().max(&self.from), &prefix_end(&prefix), &mut |key, _| {
+            match page.run_ids.len() {
+                PAGE_RUNS_MAX => page.next = key.to_vec().into(),
+                _ => page.run_ids.push(tables::id_text(&tables::archived_run(key).run)),
+            }
+            page.next.is_empty()
+        })?;
+        Ok(page)
+    }
+}
+
+impl Search for ListErased {
+    /// The next page may have some of the runs again.
+    fn merge(&self, one: Self::Output, other: Self::Output) -> Self::Output {
+        ErasedRuns {
+            run_ids: [one.run_ids, other.run_ids].concat(),
+            next: common_end(one.next, other.next),
+            pruned_until: one.pruned_until.max(other.pruned_until),
+        }
+    }
+}
+
+impl Read for FindStubs {
+    type Output = StubPage;
+    const COST: Cost = Cost::Background;
+
+    fn run(&self, rows: &dyn Kv, in_time: InTime<'_>) -> Decided<Self::Output> {
+        let prefix = tables::archive_prefix(Table::ArchiveStub, &self.namespace_id).done();
+        let files = BTreeSet::from_iter(self.files.iter().map(|file| (file.day, file.number)));
+        let (mut found, mut seen, mut next) = (Vec::new(), 0, Bytes::new());
+        rows.scan(prefix.as_slice().max(&self.from), &prefix_end(&prefix), &mut |key, value| {
+            seen += 1;
+            if found.len() == PAGE_RUNS_MAX || seen > PAGE_ROWS_MAX || seen % 1024 == 0 && !in_time() {
+                next = key.to_vec().into();
+                return false;
+            }
+            match tables::decode::<Stub>("stub", value) {
+                Ok(stub) if !files.contains(&(file_of(&stub).day, stub.file)) => {}
+                stub => found.push((key.to_vec(), stub)),
+            }
+            true
+        })?;
+        let mut stubs = Vec::new();
+        for (key, stub) in found {
+            let stub = stub?;
+            let is_in_cluster = !stub.is_deleted && tables::run(rows, tables::archived_run(&key))?.is_some();
+            stubs.push(ListedStub { key: key.into(), stub: Some(stub), is_in_cluster });
+        }
+        Ok(StubPage { stubs, next })
+    }
+}
+
+impl Search for FindStubs {
+    fn merge(&self, one: Self::Output, other: Self::Output) -> Self::Output {
+        let (mut stubs, next) = ([one.stubs, other.stubs].concat(), common_end(one.next, other.next));
+        stubs.retain(|stub| next.is_empty() || stub.key < next);
+        StubPage { stubs, next }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use statemachine::{MemoryKv, Txn};
+
+    use super::*;
+
+    const NAMESPACE: &str = "aaaaaaaa-0000-7000-8000-000000000001";
+
+    #[test]
+    fn the_pages_of_unequal_shards_have_each_stub_of_a_file_once() {
+        let shards = [0..PAGE_RUNS_MAX * 3, 100_000..100_100].map(|numbers| {
+            let mut kv = MemoryKv::default();
+            let mut txn = Txn::new(&kv);
+            for number in numbers {
+                let key = StubKey::new(NAMESPACE, &number.to_string(), NAMESPACE).expect("a UUID");
+                key.put(&mut txn, &Stub { file: number as u64 % 2, ..Stub::default() });
+            }
+            let writes = txn.into_writes();
+            kv.write(writes);
+            kv
+        });
+        let page = |from| {
+            let search = FindStubs { namespace_id: NAMESPACE.into(), files: vec![FileId { day: 0, number: 1 }], from };
+            search.run_all(&[&shards[0], &shards[1]], &|| true).expect("no fault")
+        };
+        let first = page(Bytes::new());
+        let second = page(first.next);
+        assert_eq!((first.stubs.len() + second.stubs.len(), second.next.len()), (PAGE_RUNS_MAX * 3 / 2 + 50, 0));
     }
 }

@@ -1,12 +1,29 @@
 //! Deletes stubs and the rows of files: after an erasure, for old days, and with their namespace.
+//!
+//! The shard remembers what was erased and pruned, because the storage may be replaced by an older copy.
 
-use super::{File, Remove, Stub};
+use super::{day_of, File, Remove, Stub};
 use crate::op::{answer, SweepAnswer};
 use crate::reject::Decided;
-use crate::tables::{self, archive_prefix, prefix_end, StubKey, Table};
+use crate::state::NamespaceHere;
+use crate::tables::{self, archive_prefix, prefix_end, RunKey, StubKey, Table};
 use crate::{paging, Context};
 
 pub(super) fn page(ctx: &mut Context<'_, '_>, namespace_id: &str, op: &Remove) -> Decided<answer::Kind> {
+    let here = tables::namespace_here(ctx.txn, namespace_id)?;
+    if here.dropped || here.archival_version == 0 {
+        return Ok(answer::Kind::Sweep(SweepAnswer::default()));
+    }
+    if let Some((day, run)) = op.found_on.zip(RunKey::new(namespace_id, &op.workflow_id, &op.run_id)) {
+        tables::put_erased(ctx.txn, namespace_id, day, run);
+    }
+    if op.workflow_id.is_empty() && op.closed_until > here.archive_pruned_until {
+        tables::put_namespace_here(
+            ctx.txn,
+            namespace_id,
+            &NamespaceHere { archive_pruned_until: op.closed_until, ..here },
+        );
+    }
     let of_namespace = |table| (table, archive_prefix(table, namespace_id).done());
     let prefixes = match op.workflow_id.as_str() {
         "" => vec![of_namespace(Table::ArchiveStub), of_namespace(Table::ArchiveFile)],
@@ -19,7 +36,10 @@ pub(super) fn page(ctx: &mut Context<'_, '_>, namespace_id: &str, op: &Remove) -
                 Table::ArchiveStub => tables::decode::<Stub>("stub", &value)?.close_time,
                 _ => tables::decode::<File>("archive file row", &value)?.last_close_time,
             };
-            if close_time <= op.closed_until {
+            if (op.closed_from..=op.closed_until).contains(&close_time) {
+                if !op.workflow_id.is_empty() {
+                    tables::put_erased(ctx.txn, namespace_id, day_of(close_time), tables::archived_run(&key));
+                }
                 ctx.txn.delete(key);
             }
             Ok(())
@@ -33,7 +53,7 @@ pub(super) fn page(ctx: &mut Context<'_, '_>, namespace_id: &str, op: &Remove) -
 
 /// Deletes a deleted namespace's rows while the budget lasts. Returns whether another entry must continue.
 pub(crate) fn with_namespace(ctx: &mut Context<'_, '_>, namespace_id: &str) -> Decided<bool> {
-    for table in [Table::ArchiveWaiting, Table::ArchiveStub, Table::ArchiveFile] {
+    for table in [Table::ArchiveWaiting, Table::ArchiveStub, Table::ArchiveFile, Table::ArchiveErased] {
         let delete = |ctx: &mut Context<'_, '_>, key, _| {
             ctx.txn.delete(key);
             Ok(())

@@ -61,7 +61,9 @@ pub(super) fn settle(ctx: &mut Context<'_, '_>, namespace_id: &str, op: &Settle)
     if let Some(file) = file {
         tables::put_archive_file(ctx.txn, namespace_id, file);
     }
-    let handled = paging::each_item(ctx, &op.runs, |ctx, settled| {
+    let first = op.from.first_chunk().copied().map_or(0, u32::from_be_bytes);
+    let runs = op.runs.get(first as usize..).unwrap_or_default();
+    let handled = paging::each_item(ctx, runs, |ctx, settled| {
         let (run, stub) = parts(settled).ok_or_else(|| Reject::invalid_argument("this is no run of an archive"))?;
         let key = WaitingKey::new(namespace_id, stub.close_time, run);
         let stored =
@@ -86,7 +88,7 @@ pub(super) fn settle(ctx: &mut Context<'_, '_>, namespace_id: &str, op: &Settle)
         restore_deadline(ctx, key, &row);
         Ok(())
     })?;
-    let next = if handled < op.runs.len() { vec![0] } else { Vec::new() };
+    let next = if handled < runs.len() { (first + handled as u32).to_be_bytes().to_vec() } else { Vec::new() };
     Ok(answer::Kind::Sweep(SweepAnswer { next: next.into(), changed: handled as u32 }))
 }
 

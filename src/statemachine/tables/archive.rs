@@ -5,6 +5,7 @@
 //! | ArchiveWaiting | close time u64, slot u16, run 16                                | Waiting |
 //! | ArchiveStub    | hash of the workflow id 12, time in the run id u64, slot, run   | Stub    |
 //! | ArchiveFile    | day u64, number u64                                             | File    |
+//! | ArchiveErased  | day u64, slot u16, run 16                                       | empty   |
 
 use proto::everstep::archive::v1::{File, Stub, Waiting};
 use proto::Message;
@@ -140,6 +141,20 @@ pub fn latest_stub(kv: &dyn Kv, namespace_id: &str, workflow_id: &str) -> Result
     })?;
     let stubs = rows.into_iter().map(|(run_id, value)| Ok((run_id, decode::<Stub>("stub", &value)?)));
     Ok(stubs.collect::<Result<Vec<_>, Fault>>()?.into_iter().max_by_key(|(_, stub)| stub.close_time))
+}
+
+/// Returns the run with which the key of a stub or of an erasure ends.
+pub fn archived_run(key: &[u8]) -> RunKey {
+    let Some((rest, run)) = key.split_last_chunk() else { return RunKey::NONE };
+    RunKey { slot: rest.last_chunk().copied().map_or(0, u16::from_be_bytes), run: *run }
+}
+
+pub fn erased_on(namespace_id: &str, day: u32) -> KeyWriter {
+    archive_prefix(Table::ArchiveErased, namespace_id).u64(day.into())
+}
+
+pub fn put_erased(txn: &mut Txn<'_>, namespace_id: &str, day: u32, run: RunKey) {
+    txn.put(erased_on(namespace_id, day).u16(run.slot).raw(&run.run).done(), Vec::new());
 }
 
 fn files_of_day(namespace_id: &str, day: u64) -> KeyWriter {

@@ -140,6 +140,7 @@ tables! {
     ArchiveWaiting = 127, Queue, BeforeEnd(18), None;
     ArchiveStub = 128, Owned, BeforeEnd(18), None;
     ArchiveFile = 129, Owned, Nowhere, None;
+    ArchiveErased = 130, Owned, BeforeEnd(18), None;
 }
 
 /// Returns the message type for weighing a row's value, if user input determines how costly the value is to decode.

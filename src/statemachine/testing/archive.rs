@@ -32,7 +32,7 @@ pub fn settle(kv: &dyn Kv, first: WaitingKey, max: usize, file: Option<u64>) -> 
         last_close_time: i64::MAX,
         ..File::default()
     });
-    kind(&tables::id_text(&first.namespace), op::Kind::Settle(Settle { file, runs }))
+    kind(&tables::id_text(&first.namespace), op::Kind::Settle(Settle { file, runs, ..Settle::default() }))
 }
 
 pub fn kind(namespace_id: &str, kind: op::Kind) -> Kind {

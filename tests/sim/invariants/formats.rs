@@ -11,7 +11,7 @@ use crate::{require, Checked};
 const NAME: &str = "formats";
 
 /// The tables that the first format does not have.
-const NEWER_TABLES: [(Table, Rule); 32] = [
+const NEWER_TABLES: [(Table, Rule); 33] = [
     (Table::Posting, Rule::ListIndex),
     (Table::PostingsMade, Rule::ListIndex),
     (Table::Schedule, Rule::Schedules),
@@ -44,6 +44,7 @@ const NEWER_TABLES: [(Table, Rule); 32] = [
     (Table::ArchiveWaiting, Rule::Archival),
     (Table::ArchiveStub, Rule::Archival),
     (Table::ArchiveFile, Rule::Archival),
+    (Table::ArchiveErased, Rule::Archival),
 ];
 
 pub fn check_order(before: Format, after: Format) -> Checked {
