@@ -30,6 +30,8 @@ pub struct RestoreOptions<'o> {
     pub moment: Option<i64>,
     /// Makes the restored cluster read-only.
     pub frozen: bool,
+    /// The cluster may add to the archive that its configuration names.
+    pub continue_archive: bool,
     /// Makes the restored cluster a standby, which goes on to follow the backup.
     pub standby: bool,
     /// Restores only the system shard. The configured nodes rebuild their shares of the others when they start.
@@ -67,6 +69,12 @@ pub async fn restore(storage: &Storage, options: RestoreOptions<'_>, config: &Co
     let standbys =
         Claims { storage, primary: &cluster.uuid }.standbys().await.map(|found| (found.has_standby, found.successor));
     let (uuid, accepts_writes) = (uuid::Uuid::new_v4().to_string(), !options.frozen && !options.standby);
+    if let Some(archive) = config.archive.storage.as_ref().filter(|_| accepts_writes && !options.continue_archive) {
+        bail!(
+            "the restored cluster would write to the archive {archive}. If it takes the original's place, add --continue-archive. \
+             For a rehearsal, remove [archive] from the configuration, or add --frozen"
+        );
+    }
     let resumes = accepts_writes && options.moment.is_none() && config.backup.storage == Some(storage.to_string());
     if let (true, Ok((_, Some(successor)))) = (resumes, &standbys) {
         bail!(

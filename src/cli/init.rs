@@ -26,6 +26,9 @@ pub(super) struct Args {
     /// Make the restored cluster permanently read-only.
     #[arg(long, requires = "restore")]
     frozen: bool,
+    /// With `archive.storage`: the restored cluster takes the original's place, and goes on writing its archive.
+    #[arg(long, requires = "restore")]
+    continue_archive: bool,
     /// Make the restored cluster a standby, which goes on to follow the backup.
     #[arg(long, requires = "restore", conflicts_with_all = ["to", "frozen"])]
     standby: bool,
@@ -42,8 +45,14 @@ pub(super) struct Args {
 
 pub(super) async fn run(args: Args) -> anyhow::Result<()> {
     let (to, cluster) = (args.to.unwrap_or_default(), args.cluster.unwrap_or_default());
-    let restore =
-        args.restore.map(|storage| Restore { storage, to, cluster, frozen: args.frozen, standby: args.standby });
+    let restore = args.restore.map(|storage| Restore {
+        storage,
+        to,
+        cluster,
+        frozen: args.frozen,
+        standby: args.standby,
+        continue_archive: args.continue_archive,
+    });
     let request_id = args.request_id.filter(|id| !id.is_empty()).unwrap_or_else(|| uuid::Uuid::new_v4().to_string());
     let step = |line: &str| drop(args.output.step(line));
     args.output.result(

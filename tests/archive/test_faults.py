@@ -110,7 +110,9 @@ def test_every_closed_run_is_archived_whole_and_encrypted(tmp_path, bucket):
         f'data_dir = "{tmp_path}/data"\nlisten = {{ api = "{restored.address}", peer = "{restored.peer}" }}\n'
         f'archive = {{ storage = "{ROOT}/everstep", key_files = ["{key}"], delay = "1s" }}\n'
     )
-    run(f"everstep backup restore --storage {ROOT}/backup --key-file {key} --config {config} --to {moment}", bucket)
+    restore = f"everstep backup restore --storage {ROOT}/backup --key-file {key} --config {config} --to {moment}"
+    assert "For a rehearsal" in run(restore, bucket, code=1)
+    run(f"{restore} --continue-archive", bucket)
     with serving(["server", "--config", config], restored.folder, bucket, "serving"):
         assert asyncio.run(check(restored, bucket, histories)) == rows + 10
 

@@ -42,7 +42,7 @@ ipv6: false
 init: true
 # That Job restores a backup instead. The values are the flags of `everstep backup restore`. With `standby`, the cluster
 # goes on to follow the backup. The keys of an encrypted one come from `config`: backup.source_key_files or backup.key_files.
-restore: { storage: "", to: "", cluster: "", frozen: false, standby: false }
+restore: { storage: "", to: "", cluster: "", frozen: false, standby: false, continueArchive: false }
 
 # Longest time for which a terminating pod goes on serving, because a shard would lose its quorum without it.
 quorumWaitSeconds: 86400

@@ -144,6 +144,9 @@ struct Restore {
     /// workflows.
     #[arg(long)]
     frozen: bool,
+    /// With `archive.storage`: the restored cluster takes the original's place, and goes on writing its archive.
+    #[arg(long)]
+    continue_archive: bool,
     /// Divide the data among all nodes in `peers`, for a cluster that one node cannot hold. Each node reads its share from the
     /// storage when it starts.
     #[arg(long)]
@@ -306,6 +309,7 @@ impl Restore {
             cluster: self.stored.cluster.as_deref(),
             moment: self.to,
             frozen: self.frozen,
+            continue_archive: self.continue_archive,
             standby: false,
             spread: self.spread,
         };
@@ -321,9 +325,6 @@ impl Restore {
         }
         if self.spread {
             text += SPREAD;
-        }
-        if let Some(archive) = config.archive.storage.as_ref().filter(|_| !self.frozen) {
-            eprintln!("warning: this cluster will add its workflows to the archive {archive}. For a rehearsal, remove [archive] first.");
         }
         if let Err(error) = &restored.recorded {
             eprintln!("warning: the standbys of this cluster cannot be told of the restore, so promote none of them: {error:#}");

@@ -141,7 +141,9 @@ impl EmptyNode<'_> {
 fn flags(restore: &Restore) -> Vec<String> {
     let values = [("storage", &restore.storage), ("to", &restore.to), ("cluster", &restore.cluster)];
     let given = values.into_iter().filter(|(_, value)| !value.is_empty());
-    given.map(|(flag, value)| format!("--{flag}={value}")).chain(restore.frozen.then(|| "--frozen".into())).collect()
+    let switches = [("--frozen", restore.frozen), ("--continue-archive", restore.continue_archive && !restore.standby)];
+    let switches = switches.into_iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag.into());
+    given.map(|(flag, value)| format!("--{flag}={value}")).chain(switches).collect()
 }
 
 #[cfg(test)]
@@ -152,6 +154,7 @@ mod tests {
     fn a_restore_gets_the_flags_that_were_given() {
         let latest = Restore { storage: "/backups".into(), ..Restore::default() };
         assert_eq!(flags(&latest), ["--storage=/backups"]);
+        assert_eq!(flags(&Restore { continue_archive: true, ..latest.clone() })[1], "--continue-archive");
         let chosen = Restore { to: "2026-03-01T09:30:00Z".into(), cluster: "a".into(), frozen: true, ..latest };
         assert_eq!(flags(&chosen), ["--storage=/backups", "--to=2026-03-01T09:30:00Z", "--cluster=a", "--frozen"]);
     }

@@ -87,6 +87,9 @@ securityContext: { allowPrivilegeEscalation: false, readOnlyRootFilesystem: true
 {{- with $restore.cluster }}
 - {{ printf "--cluster=%s" . | quote }}
 {{- end }}
+{{- if $restore.continueArchive }}
+- --continue-archive
+{{- end }}
 {{- if $restore.frozen }}
 - --frozen
 {{- end }}

@@ -37,7 +37,7 @@ pub async fn init(
     report: impl Fn(&str),
 ) -> anyhow::Result<String> {
     let Some(first) = neighbours.addresses.first() else { bail!("join: must list the peer ports of all nodes") };
-    if let Some(Restore { storage, to, cluster, frozen, standby }) = &request.restore {
+    if let Some(Restore { storage, to, cluster, frozen, standby, .. }) = &request.restore {
         // The same id with other flags is another request.
         request.request_id += &format!(" {storage:?} {to:?} {cluster:?} {frozen} {standby}");
     }
