@@ -77,6 +77,10 @@ groups:
         for: 5m
         labels: { severity: page }
         annotations: { summary: "The cluster would not notice the promotion of a standby." }
+      - alert: EverstepEntriesInDoubt
+        expr: max by (job, cluster, namespace, app_kubernetes_io_instance) (everstep_entries_in_doubt) > 0
+        labels: { severity: page }
+        annotations: { summary: "Acknowledged writes are missing if a disk was set back: see everstep cluster status." }
       - alert: EverstepReplicaStopped
         expr: everstep_raft_stopped_groups > 0
         labels: { severity: page }

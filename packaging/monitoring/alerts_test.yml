@@ -286,6 +286,15 @@ tests:
       - { expr: *firing, eval_time: 9m, exp_samples: [] }
       - { expr: *firing, eval_time: 17m, exp_samples: [{ labels: '{alertname="EverstepFencingFails",namespace="prod"}', value: 1 }] }
 
+  - name: replaced entries may have been acknowledged
+    interval: 1m
+    input_series:
+      - { series: 'everstep_peers_down{job="pods",namespace="prod",instance="a"}', values: "0x300" }
+      - { series: 'everstep_entries_in_doubt{job="pods",namespace="prod",instance="a"}', values: "0x9 3x20" }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 9m, exp_samples: [] }
+      - { expr: *firing, eval_time: 11m, exp_samples: [{ labels: '{alertname="EverstepEntriesInDoubt",namespace="prod"}', value: 1 }] }
+
   - name: a replica has stopped
     interval: 1m
     input_series:

@@ -3,6 +3,7 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
 use futures::future::BoxFuture;
@@ -28,6 +29,9 @@ pub trait Simulator: Sync {
     fn disk(&self, access: DiskAccess) -> BoxFuture<'static, ()>;
 
     fn free_bytes(&self) -> u64;
+
+    /// Returns a folder that outlasts the process, but not a power cut.
+    fn shared_memory(&self) -> PathBuf;
 
     /// Ends the machine's process.
     fn exit(&self, why: String) -> !;

@@ -79,6 +79,9 @@ struct Promote {
     /// the primary's seal. Writes that the storage has may be lost, and the primary or another standby may write too.
     #[arg(long, requires = "force")]
     ignore_storage: bool,
+    /// With --force: you have made sure that the primary is stopped, and stays so. Needed if it has no lease.
+    #[arg(long, requires = "force")]
+    fenced: bool,
     /// After a promotion without the storage: stop trying to tell the primary, because it is gone for good.
     #[arg(long, conflicts_with = "force")]
     forget_primary: bool,
@@ -145,6 +148,9 @@ impl Promote {
                 Some(true) if !self.ignore_storage => {
                     "If the primary is silent, the promotion waits 66 seconds for the end of its lease."
                 }
+                _ if !self.fenced && !self.ignore_storage => {
+                    "No lease is known to stop the primary. If it is silent, the promotion needs --fenced."
+                }
                 _ => {
                     "No lease stops the primary, so continue only if it is STOPPED.\n\
                      If it runs, and it or this standby is cut off from the storage, BOTH clusters write."
@@ -165,6 +171,7 @@ impl Promote {
                 force: self.force,
                 ignore_storage: self.ignore_storage,
                 forget_primary: self.forget_primary,
+                requires_fence: !self.fenced,
             })
             .await;
         let PromoteStandbyResponse { moment, is_complete, is_fenced, is_resynced, has_lease_ended } =

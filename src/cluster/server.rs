@@ -1,6 +1,7 @@
 //! This node's part in its cluster: the router, and the state that membership, health, quarantine and admin share.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
 
 use everstep_base::blocking;
@@ -31,6 +32,7 @@ pub struct Server {
     pub(crate) draining: Draining,
     pub(crate) alarms: watch::Sender<Alarms>,
     pub(crate) founders: Mutex<Founders>,
+    pub(crate) lacks_member_file: AtomicBool,
     pub(crate) links: Links,
     pub(crate) round_trips: RoundTrips,
     pub(crate) uptimes: Uptimes,
@@ -49,7 +51,7 @@ impl Server {
         if metadata.wants_lease && remembers_standby(&metadata.data_dir)? {
             options.directory.require_lease();
         }
-        let uptimes = Uptimes::load(&metadata.data_dir, metadata.started)?;
+        let uptimes = Uptimes::load(&metadata, options.groups.log_store())?;
         if uptimes.own().doubts_log {
             options.groups.keep_unconfirmed_entries();
         }
@@ -68,6 +70,7 @@ impl Server {
             archive_errors: Mutex::default(),
             failover: Mutex::new(failover),
             founders: Mutex::new(founders),
+            lacks_member_file: AtomicBool::default(),
             links: Links::default(),
         }))
     }

@@ -5,15 +5,17 @@
 //! the only copy of acknowledged writes. So each of a leader's messages is checked before openraft sees it.
 
 use std::sync::atomic::Ordering;
+use std::sync::Arc;
 
 use everstep_base::simulation::{self, Safeguard};
 use openraft::raft::AppendEntriesRequest;
 use proto::everstep::peer::v1::SnapshotManifest;
 
 use super::applied_hash::{self, exclude_each_other};
+use super::truncation::Truncation;
 use super::types::{RaftVote, TypeConfig};
-use super::{codec, truncation, Group, Groups};
-use crate::storage::LogId;
+use super::{codec, Group, Groups};
+use crate::storage::{LogId, LogStore, ShardLog};
 
 impl Group {
     /// Returns the last entry that may have been acknowledged before this node crashed, unless the entry's fate is known by
@@ -32,10 +34,16 @@ impl Groups {
 
     /// Stops the process because a replica has diverged in the way that `what` says. The node does not start again.
     pub fn stop_diverged(&self, what: &str) -> ! {
-        self.log_store().stop_diverged(&format!(
-            "{what}. This node may have the only copy of acknowledged writes: keep its data directory, and see \
-             docs/repair.md#a-node-has-diverged"
-        ))
+        stop(self.log_store(), what)
+    }
+
+    pub(super) fn truncation(&self, log: &Arc<ShardLog>, last_at_start: Option<LogId>) -> Truncation {
+        Truncation { node: self.identity.node, logs: self.log_store().clone(), log: log.clone(), last_at_start }
+    }
+
+    /// Sets aside a replica's uncommitted proposals that cannot be in a history with these entries.
+    pub async fn keep_replaced(&self, group: &Group, history: Vec<LogId>) -> std::io::Result<()> {
+        self.truncation(&group.log, group.last_at_start).keep_beside(history).await
     }
 
     pub(super) fn check_append(&self, group: &Group, request: &AppendEntriesRequest<TypeConfig>) {
@@ -44,11 +52,17 @@ impl Groups {
         self.check(group, &request.vote, ids.map(codec::log_id_to_store));
     }
 
-    pub(super) async fn check_snapshot(&self, group: &Group, vote: &RaftVote, manifest: &SnapshotManifest) {
+    pub(super) async fn check_snapshot(
+        &self,
+        group: &Group,
+        vote: &RaftVote,
+        manifest: &SnapshotManifest,
+    ) -> std::io::Result<()> {
         let last = manifest.last.as_ref().map(|last| codec::log_id_to_store(&codec::log_id_from_peer(last)));
         let terms = applied_hash::decode(Some(&manifest.terms));
         let entries = Vec::from_iter(terms.iter().map(applied_hash::id).chain(last));
-        self.check(group, vote, entries.iter().copied());
+        self.keep_replaced(group, entries.clone()).await?;
+        self.check(group, vote, entries.into_iter());
         let difference = applied_hash::difference(&group.applied_hashes(), &terms);
         if let Some(index) = difference.filter(|_| is_binding(group, vote)) {
             let (leader, shard) = (vote.leader_id.node_id, group.shard);
@@ -56,7 +70,7 @@ impl Groups {
                 "node {leader} leads shard {shard}, and its entries up to {index} differ from those applied here"
             ));
         }
-        truncation::before_snapshot(&group.log, entries).await;
+        Ok(())
     }
 
     /// Returns the last entry of a replica that its group must never lose.
@@ -80,6 +94,13 @@ impl Groups {
             ));
         }
     }
+}
+
+pub(super) fn stop(logs: &LogStore, what: &str) -> ! {
+    logs.stop_diverged(&format!(
+        "{what}. This node may have the only copy of acknowledged writes: keep its data directory, and see \
+         docs/repair.md#a-node-has-diverged"
+    ))
 }
 
 /// Returns false for a deposed leader, which may lack what was committed after it.

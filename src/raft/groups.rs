@@ -39,7 +39,7 @@ use crate::storage::{
 
 /// This node's groups, and the resources that they share: the log store, connections to peers, caches and the disk's free space.
 pub struct Groups {
-    identity: Arc<Identity>,
+    pub(super) identity: Arc<Identity>,
     config: RaftConfig,
     binary: Binary,
     pub(super) state_dir: PathBuf,
@@ -130,7 +130,7 @@ impl Groups {
         self.groups().iter().any(|group| purge::has_much_to_copy(group, self.log_hold_options()))
     }
 
-    pub(super) fn log_store(&self) -> &Arc<LogStore> {
+    pub fn log_store(&self) -> &Arc<LogStore> {
         &self.log
     }
 
@@ -188,7 +188,8 @@ impl Groups {
         let captures = Arc::new(Captures::default());
         let recipients = Arc::new(Recipients::new(self.identity.node, log.vote()));
         let failed_entries = Arc::new(FailedEntries::new(log.clone(), recipients.clone(), inherited));
-        let raft_log = Log::new(log.clone(), self.config.append_bytes_max);
+        let raft_log =
+            Log::new(log.clone(), self.config.append_bytes_max).with_truncation(self.truncation(&log, last_at_start));
         let network =
             Factory { shard, peers: self.peers.clone(), logs: self.log.clone(), log: raft_log.clone(), recipients };
         let (raft, applied) = self.start_raft(&context, raft_log, &captures, &network, &failed_entries).await?;

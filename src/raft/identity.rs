@@ -8,9 +8,10 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
+use tokio::time::Instant;
 use tonic::metadata::errors::InvalidMetadataValue;
 use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 use tonic::Status;
@@ -23,6 +24,8 @@ pub const ORIGIN: &str = "everstep-origin";
 
 /// Minimum interval between log lines about RPCs from another cluster, which may arrive several times a second.
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
+/// Longer than the interval at which a cluster calls its members.
+const CALLER_KEPT_FOR: Duration = Duration::from_secs(8);
 
 /// Origin of a cluster. Its text form is `UUID/1,2,3`; either part may be missing.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -75,6 +78,7 @@ pub struct Identity {
     is_open: AtomicBool,
     known: RwLock<Known>,
     last_logged: Mutex<Option<Instant>>,
+    foreign_caller: Mutex<Option<(u64, Instant)>>,
     /// The latest caller whose cluster has this node as a member, and is not the one that this node founds alone.
     earlier_member: Mutex<Option<u64>>,
 }
@@ -101,6 +105,7 @@ impl Identity {
             is_open: AtomicBool::default(),
             known: RwLock::default(),
             last_logged: Mutex::default(),
+            foreign_caller: Mutex::default(),
             earlier_member: Mutex::default(),
         }))
     }
@@ -177,6 +182,11 @@ impl Identity {
         *self.earlier_member.lock()
     }
 
+    /// Returns a node of another cluster with the same name that has just called this one as its member.
+    pub fn foreign_caller(&self) -> Option<u64> {
+        self.foreign_caller.lock().filter(|(_, called)| called.elapsed() < CALLER_KEPT_FOR).map(|(node, _)| node)
+    }
+
     fn check_origin(&self, from: u64, other: &Origin) -> Result<(), Status> {
         let (own, origin_required) = {
             let known = self.known.read();
@@ -199,6 +209,7 @@ impl Identity {
         // Do not log callers that are merely starting: they have not read their origin yet, or are about to learn this
         // cluster's.
         if other.is_known() && (other.uuid.is_some() || own.uuid.is_none()) {
+            *self.foreign_caller.lock() = Some((from, Instant::now()));
             self.log_refusal(from, &own, other);
         }
         Err(Status::failed_precondition("this node belongs to another cluster with the same name"))
@@ -235,6 +246,15 @@ mod tests {
     fn a_call_of_another_cluster_with_the_same_name_is_refused() {
         assert!(takes("a/1,2", "a/1,2") && takes("a/", "a/1,2"));
         assert!(!takes("a/1,2", "b/1,2"));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_caller_of_another_cluster_is_known_while_it_calls() {
+        let (mut metadata, own) = (MetadataMap::new(), identity(2, "a/1,2"));
+        identity(1, "b/1,2").sign(2, &mut metadata);
+        assert_eq!((own.admit(&metadata).ok(), own.foreign_caller()), (None, Some(1)));
+        tokio::time::sleep(CALLER_KEPT_FOR).await;
+        assert_eq!(own.foreign_caller(), None);
     }
 
     #[test]

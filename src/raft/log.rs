@@ -14,8 +14,9 @@ use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader};
 use tokio::sync::{oneshot, watch};
 
+use super::codec;
+use super::truncation::Truncation;
 use super::types::{RaftEntry, RaftLogId, RaftVote, TypeConfig};
-use super::{codec, truncation};
 use crate::storage::{blocking, Done, LogEntry, ShardLog, StoreError};
 
 /// Maximum bytes of entries that are read at once for applying.
@@ -28,11 +29,16 @@ pub struct Log {
     append_bytes_max: usize,
     appended: watch::Sender<u64>,
     tells_committed: bool,
+    truncation: Option<Truncation>,
 }
 
 impl Log {
     pub fn new(log: Arc<ShardLog>, append_bytes_max: usize) -> Self {
-        Self { log, append_bytes_max, appended: watch::Sender::new(0), tells_committed: true }
+        Self { log, append_bytes_max, appended: watch::Sender::new(0), tells_committed: true, truncation: None }
+    }
+
+    pub(super) fn with_truncation(self, truncation: Truncation) -> Self {
+        Self { truncation: Some(truncation), ..self }
     }
 
     /// Hides the stored commit index from openraft, which then applies nothing until it learns the index from a leader.
@@ -171,7 +177,14 @@ impl RaftLogStorage<TypeConfig> for Log {
     }
 
     async fn truncate_after(&mut self, last: Option<RaftLogId>) -> io::Result<()> {
-        truncation::before_truncation(&self.log, last.map_or(0, |last| last.index + 1)).await;
+        if let Some(truncation) = &self.truncation {
+            let from = last.map_or(0, |last| last.index + 1);
+            // Before a snapshot, openraft truncates all that it does not know to be committed.
+            if self.tells_committed {
+                truncation.spare_committed(from);
+            }
+            truncation.keep_from(from).await?;
+        }
         Ok(self.log.truncate_after(last.as_ref().map(codec::log_id_to_store))?)
     }
 

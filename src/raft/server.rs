@@ -165,7 +165,7 @@ impl Raft for Service {
         let checkpoint = run_blocking(move || receiver.finish()).await?.map_err(failed)?;
         tracing::info!(shard = header.shard, last = ?checkpoint.last(), "received a snapshot");
         let vote = codec::vote_from_peer(header.vote.as_ref());
-        groups.check_snapshot(&group, &vote, checkpoint.manifest()).await;
+        groups.check_snapshot(&group, &vote, checkpoint.manifest()).await?;
         let snapshot = machine::to_openraft(checkpoint).map_err(failed)?;
         let installed = group.raft().install_full_snapshot(vote, snapshot).await;
         let reply = installed.map_err(|fatal| Status::unavailable(fatal.to_string()))?;

@@ -1,46 +1,78 @@
 //! Sets aside the proposals that a new leader replaces, because this node may have their only copy (`storage::truncated`).
 
+use std::io;
 use std::sync::Arc;
 
+use everstep_base::simulation::{self, Safeguard};
+use proto::Message;
+use statemachine::op::Proposal;
+
 use super::applied_hash::exclude_each_other;
-use crate::storage::{blocking, LogId, ShardLog, StoreError};
+use super::divergence;
+use crate::storage::{blocking, LogEntry, LogId, LogStore, ShardLog};
 
 /// Maximum size of the entries that one truncation keeps. Acknowledged entries would be the first ones.
 const BYTES_MAX: usize = 64 << 20;
 
-/// Keeps the proposals from the index `from` on.
-pub(super) async fn before_truncation(log: &Arc<ShardLog>, from: u64) {
-    set_aside(log, from, move |id| id.index >= from).await;
+#[derive(Clone)]
+pub(super) struct Truncation {
+    pub(super) node: u64,
+    pub(super) logs: Arc<LogStore>,
+    pub(super) log: Arc<ShardLog>,
+    pub(super) last_at_start: Option<LogId>,
 }
 
-/// Keeps the proposals that cannot be in a snapshot whose history has the entries `of_snapshot`.
-pub(super) async fn before_snapshot(log: &Arc<ShardLog>, of_snapshot: Vec<LogId>) {
-    let from = log.committed().map_or(0, |id| id.index + 1);
-    set_aside(log, from, move |id| of_snapshot.iter().any(|other| exclude_each_other(id, *other))).await;
-}
-
-/// A failure does not stop the replica: nearly always, nobody has acknowledged these entries.
-async fn set_aside(log: &Arc<ShardLog>, from: u64, is_replaced: impl Fn(LogId) -> bool + Send + 'static) {
-    if !log.bounds().1.is_some_and(&is_replaced) {
-        return;
-    }
-    let (shard, owned, _wait) = (log.shard(), log.clone(), log.waits().begin());
-    let saved = blocking::spawn(move || {
-        let mut entries = owned.read(from, u64::MAX, BYTES_MAX)?;
-        entries.retain(|entry| entry.is_proposal() && is_replaced(entry.id));
-        if !entries.is_empty() {
-            owned.set_aside(&entries)?;
+impl Truncation {
+    /// Stops the node if one leader has committed the entry at `from` since another's message was checked.
+    pub(super) fn spare_committed(&self, from: u64) {
+        let is_committed =
+            [self.log.committed(), self.log.bounds().1].iter().all(|id| id.is_some_and(|id| id.index >= from));
+        if is_committed && !simulation::omits(Safeguard::DivergenceChecks) {
+            let shard = self.log.shard();
+            divergence::stop(
+                &self.logs,
+                &format!("a leader of shard {shard} lacks entry {from}, which is committed here"),
+            );
         }
-        Ok(entries.len())
-    });
-    match saved.await.unwrap_or_else(|error| Err(StoreError::io("truncated entries", error))) {
-        Ok(0) => {}
-        Ok(entries) => tracing::warn!(
-            shard,
-            entries,
-            "a new leader replaces entries that this node never saw committed; if a disk was set back, they may be \
-             acknowledged writes: see docs/repair.md#replaced-entries"
-        ),
-        Err(error) => tracing::warn!(shard, %error, "cannot keep a copy of the entries that a new leader replaces"),
     }
+
+    /// Keeps the proposals from the index `from` on.
+    pub(super) async fn keep_from(&self, from: u64) -> io::Result<()> {
+        self.set_aside(from, move |id| id.index >= from).await
+    }
+
+    pub(super) async fn keep_beside(&self, history: Vec<LogId>) -> io::Result<()> {
+        let from = self.log.committed().map_or(0, |id| id.index + 1);
+        self.set_aside(from, move |id| history.iter().any(|other| exclude_each_other(id, *other))).await
+    }
+
+    async fn set_aside(&self, from: u64, is_replaced: impl Fn(LogId) -> bool + Send + 'static) -> io::Result<()> {
+        if !self.log.bounds().1.is_some_and(&is_replaced) {
+            return Ok(());
+        }
+        let (this, _wait) = (self.clone(), self.log.waits().begin());
+        let saved = blocking::spawn(move || {
+            let mut entries = this.log.read(from, u64::MAX, BYTES_MAX)?;
+            entries.retain(|entry| entry.is_proposal() && is_replaced(entry.id));
+            let Some((first, last)) = entries.first().zip(entries.last()) else { return Ok(()) };
+            let (shard, is_cleared) = (this.log.shard(), entries.iter().all(|entry| this.has_proposed(entry.id)));
+            tracing::info!(
+                shard,
+                entries = entries.len(),
+                "a new leader replaces entries that this node never saw committed"
+            );
+            let saved = this.logs.truncated.save(shard, &entries, time_of(first)..=time_of(last), is_cleared);
+            saved.or_else(|error| if is_cleared { Ok(()) } else { Err(error) })
+        });
+        saved.await.map_err(io::Error::other)?
+    }
+
+    /// Returns whether this process has proposed an entry, and so knows whether it has acknowledged it.
+    fn has_proposed(&self, id: LogId) -> bool {
+        id.leader == self.node && self.last_at_start.is_none_or(|last| (id.term, id.index) > (last.term, last.index))
+    }
+}
+
+fn time_of(entry: &LogEntry) -> i64 {
+    Proposal::decode(entry.payload.clone()).ok().and_then(|proposal| proposal.time_and_seed).unwrap_or_default().now
 }

@@ -51,6 +51,7 @@ mod shard_log;
 mod split;
 mod state_store;
 mod stopped;
+mod sync_record;
 mod syncer;
 mod tail;
 pub mod truncated;

@@ -18,7 +18,13 @@ fn io(error: impl ToString) -> StoreError {
     StoreError::io("writing the log", error)
 }
 
-pub(super) fn write(db: &DB, large: &mut LargeEntries, jobs: Vec<Job>) -> Result<(), StoreError> {
+/// `synced` runs before the jobs' callbacks.
+pub(super) fn write(
+    db: &DB,
+    large: &mut LargeEntries,
+    jobs: Vec<Job>,
+    synced: impl FnOnce(),
+) -> Result<(), StoreError> {
     let file_bytes = bytes_for_files(&jobs);
     let mut batch = batch_with_room(jobs.len(), jobs.iter().map(Job::size).sum::<usize>() - file_bytes);
     let mut kinds = Kinds { payload_files: file_bytes > 0, ..Kinds::default() };
@@ -73,6 +79,7 @@ pub(super) fn write(db: &DB, large: &mut LargeEntries, jobs: Vec<Job>) -> Result
     if kinds.votes {
         failpoint::hit("log.after_vote").map_err(io)?;
     }
+    synced();
     finish(db, jobs)?;
     if kinds.purges {
         large.remove_unused();

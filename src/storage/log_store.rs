@@ -21,7 +21,8 @@ use super::log_marker::{DIVERGED, LOST};
 use super::log_rows::{family, ENTRIES, META};
 use super::options::create_dir;
 use super::syncer::{self, Queue};
-use super::{fatal, log_marker, wal, Resources, ShardLog, StoreError};
+use super::truncated::Truncated;
+use super::{fatal, log_marker, sync_record, wal, Resources, ShardLog, StoreError};
 
 /// The log of all shards of a node.
 pub struct LogStore {
@@ -32,6 +33,7 @@ pub struct LogStore {
     shards: Mutex<BTreeMap<u32, Arc<ShardLog>>>,
     syncer: Mutex<Option<JoinHandle<()>>>,
     compacts: AtomicBool,
+    pub truncated: Truncated,
 }
 
 impl LogStore {
@@ -54,6 +56,8 @@ impl LogStore {
         create_dir(directory).map_err(|error| StoreError::io("log directory", error))?;
         log_marker::check(directory, LOST)?;
         let db = resources.databases.add(open_database(directory, resources)?);
+        let truncated = Truncated::open(directory.parent().unwrap_or(directory));
+        let truncated = truncated.map_err(|error| StoreError::io("truncated entries", error))?;
         let mut large = LargeEntries::open(&db)?;
         let (db, queue) = (Arc::new(db), Arc::new(Queue::new(resources.waits.clone(), simulator.is_some())));
         let syncer = if let Some(simulator) = simulator {
@@ -74,6 +78,7 @@ impl LogStore {
             shards: Mutex::default(),
             syncer: Mutex::new(syncer),
             compacts: AtomicBool::new(true),
+            truncated,
         }))
     }
 
@@ -86,6 +91,17 @@ impl LogStore {
         let log = ShardLog::open(shard, self.db.clone(), self.queue.clone(), self.tail_bytes_max.clone())?;
         shards.insert(shard, log.clone());
         Ok(log)
+    }
+
+    /// Returns whether the log is known to have all that the process which began at `started` has synced, and fails if
+    /// it is known not to. Must run before any write.
+    pub fn is_as_left_by(&self, started: i64) -> Result<bool, StoreError> {
+        sync_record::check(&self.directory, started, self.db.latest_sequence_number())
+    }
+
+    /// Lets the next process on this machine ask `is_as_left_by`.
+    pub fn record_syncs(&self, started: i64) -> std::io::Result<()> {
+        self.queue.record.lock().publish(&self.directory, started)
     }
 
     /// Returns the median time of the last syncs; zero before the first one.

@@ -214,13 +214,6 @@ impl ShardLog {
         self.queue.push(Job::Replace { shard: self.shard, entry, done })
     }
 
-    /// Keeps a copy of entries that are about to be removed. Blocks until it is on disk.
-    pub fn set_aside(&self, entries: &[LogEntry]) -> Result<(), StoreError> {
-        let data_dir = self.db.path().parent().unwrap_or(self.db.path());
-        super::truncated::save(data_dir, self.shard, entries)
-            .map_err(|error| StoreError::io("truncated entries", error))
-    }
-
     /// Removes the entries after `last`.
     pub fn truncate_after(&self, last: Option<LogId>) -> Result<(), StoreError> {
         let mut state = self.state.lock();

@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use super::database::Database;
 use super::large_entries::LargeEntries;
+use super::sync_record::SyncRecord;
 use super::{fatal, log_batch, metric, DiskWaits, LogEntry, LogId, ShardLog, StoreError, Vote};
 
 /// Callback that runs once its write is durable.
@@ -111,6 +112,7 @@ pub(super) struct Queue {
     drained: Notify,
     /// The times of the last syncs, newest first.
     sync_times: Mutex<VecDeque<Duration>>,
+    pub(super) record: Mutex<SyncRecord>,
     pub(super) waits: Arc<DiskWaits>,
     /// Takes the place of `arrived` for the task of a simulation.
     pushed: Option<Notify>,
@@ -232,7 +234,8 @@ pub(super) async fn simulate(simulator: &dyn Simulator, db: Arc<Database>, mut l
 fn write(db: &DB, large: &mut LargeEntries, queue: &Queue, jobs: Vec<Job>, began: Instant) {
     let bytes = jobs.iter().map(Job::size).sum();
     metrics::histogram!(metric::LOG_QUEUE_JOBS).record(jobs.len() as f64);
-    if let Err(error) = log_batch::write(db, large, jobs) {
+    let synced = || queue.record.lock().advance(db.latest_sequence_number());
+    if let Err(error) = log_batch::write(db, large, jobs, synced) {
         fatal::stop("writing the log", error);
     }
     queue.note_sync(began.elapsed());

@@ -81,6 +81,13 @@ pub(super) async fn promote(
                 "this standby is not promoted, because the primary has just given up its lease: stop it, and try again"
             );
         }
+        let is_stopped = has_lease_ended || claimed.is_some() && (!force || claimed == server.primary_seal());
+        ensure!(
+            is_stopped || is_hasty || !request.requires_fence,
+            "this standby is not promoted, because the primary has no lease and has not sealed itself, so it may still accept \
+             writes: make sure that it is stopped, and add --fenced{}",
+ claimed.map_or("", |_| ". It was told to seal itself, and will do so when it reaches the storage")
+        );
         cut(server, Cut { force, is_fenced: claimed.is_some(), may_lack_entries: force }).await?;
     }
     let row = row(server)?;

@@ -152,6 +152,11 @@ pub const ALL: &[Metric] = &[
         Unit::Count,
         "1 while a sync, read or apply of this node hangs, and for 10 s after.",
     ),
+    gauge(
+        "everstep_entries_in_doubt",
+        Unit::Count,
+        "Replaced log entries on this node that may have been acknowledged.",
+    ),
     gauge("everstep_fencing_fails", Unit::Count, "1 while this node cannot check whether a standby was promoted."),
     gauge(
         "everstep_survives",

@@ -20,6 +20,7 @@ use tonic::{Code, Status};
 mod audit;
 mod capacity;
 mod change;
+mod disarm;
 mod recover;
 mod scrub;
 mod seal;
@@ -56,7 +57,8 @@ enum Command {
     ///
     /// Exit code 2: the cluster is not healthy. A node is down, stopping or lagging, or its disk is full or stalled; a
     /// shard lacks voters or a leader; a replica has stopped, differs or is stuck at a log entry; a link between two nodes
-    /// is broken or too slow; the check for a promoted standby fails; or the cluster misses its survival goal.
+    /// is broken or too slow; the check for a promoted standby fails; writes may be missing, or another cluster may
+    /// accept writes too; or the cluster misses its survival goal.
     ///
     /// Quarantined workflows and the age of the backup are shown, but do not affect the exit code.
     Status {
@@ -101,6 +103,10 @@ enum Command {
     ///
     /// Run this command after a shard has lost acknowledged log entries. `recover` runs it automatically.
     Resync(change::Resync),
+    /// End the alarm about replaced log entries that may have been acknowledged.
+    ///
+    /// If a disk may have been set back, read them first with `everstep inspect DIRECTORY --truncated`.
+    Disarm(disarm::Disarm),
     /// Show the version of the time zone database that schedules and cron workflows follow, or update it. Exits with
     /// code 2 while the shards have different databases.
     ///
@@ -159,6 +165,7 @@ pub(super) async fn run(Args { command, output }: Args) -> anyhow::Result<ExitCo
         Command::Transfer(transfer) => transfer.run().await,
         Command::Upgrade(upgrade) => upgrade.run().await,
         Command::Resync(resync) => resync.run().await,
+        Command::Disarm(disarm) => disarm.run().await,
         Command::Refuse(refuse) => refuse.run().await,
         Command::Drain(drain) => drain.run().await,
         Command::Recover(recover) => recover.run().await,

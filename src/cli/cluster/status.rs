@@ -48,6 +48,7 @@ fn node_json(node: &NodeStatus) -> Value {
         "member": node.member,
         "location": Some(&node.location).filter(|location| !location.is_empty()),
         "disk_full": node.disk_full,
+        "entries_in_doubt": node.entries_in_doubt,
         "disk_stalled": NodeState::of(node) == NodeState::DiskStalled,
         "broken_links": node.broken_links.iter().map(|to| json!({"node": to.node_id, "via": to.via})).collect::<Vec<_>>(),
         "archive_error": Some(&node.archive_error).filter(|error| !error.is_empty()),

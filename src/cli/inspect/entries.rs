@@ -19,11 +19,11 @@ pub(super) fn print_log(node: &StoppedNode) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Goes on after a damaged file, such as one that a crash has cut short.
+/// Goes on after a damaged file.
 pub(super) fn print_truncated(directory: &Path) -> anyhow::Result<()> {
     ensure!(identity::owner(directory)?.is_some(), "{} contains no data of a node", directory.display());
     let (mut entries, mut errors) = (truncated::Entries::new(), Vec::new());
-    for (_, path) in truncated::files(directory)? {
+    for truncated::File { path, .. } in truncated::files(directory)? {
         errors.extend(truncated::read(&path, &mut entries).err().map(|error| error.to_string()));
     }
     entries.into_iter().try_for_each(|((shard, ..), entry)| print(shard, entry))?;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use everstep_base::audit::AuditLog;
 use everstep_base::listener::Client;
 use everstep_reads::requests::GetShard;
+use everstep_storage::truncated::Verdict;
 use proto::everstep::admin::v1 as admin;
 use proto::everstep::time_zones::v1::Op as TimeZoneDatabase;
 use statemachine::op::op::Kind;
@@ -121,6 +122,7 @@ serve! {
         switch_format(SwitchFormatRequest) -> ChangeResponse;
         refuse_entry(RefuseEntryRequest) -> ChangeResponse;
         release_quarantined(ReleaseQuarantinedRequest) -> ChangeResponse;
+        disarm(DisarmRequest) -> ChangeResponse;
         resync(ResyncRequest) -> ChangeResponse;
         update_time_zones(UpdateTimeZonesRequest) -> ChangeResponse;
         create_key(CreateKeyRequest) -> ChangeResponse;
@@ -231,6 +233,14 @@ impl AdminService {
         self.commit_in(request.shard, Kind::Release(release)).await?;
         let (namespace, what) = (self.server.directory.namespace_of(&subject), describe(&subject));
         tracing::info!(namespace, %what, discard_messages, "released from quarantine by an operator");
+        Ok(admin::ChangeResponse::default())
+    }
+
+    async fn disarm(&self, request: admin::DisarmRequest) -> Result<admin::ChangeResponse, Status> {
+        if self.server.entries_in_doubt() > request.entries {
+            return Err(refused("further entries are in doubt by now; look at them first".into()));
+        }
+        self.server.judge_entries(Verdict::Cleared).await?;
         Ok(admin::ChangeResponse::default())
     }
 

@@ -6,6 +6,7 @@
 //!                      ─► rollback: notices a disk that is older than what its node has reported
 //!                      ─► alarms: lasting problems, for the log, metrics and the gRPC health service
 //!   fitness, every second ─► a node that cannot do its work gives up its shards
+//!   replaced ─► an alarm for replaced entries that may have been acknowledged
 //!   status, problems, survival: what operators see            liveness: what "up" and "up to date" mean
 //! ```
 
@@ -16,6 +17,7 @@ pub(crate) mod links;
 pub(crate) mod liveness;
 mod monitor;
 pub(crate) mod problems;
+mod replaced;
 pub(crate) mod rollback;
 pub(crate) mod round_trips;
 pub(crate) mod status;
@@ -29,5 +31,6 @@ use crate::Server;
 pub(crate) fn watch(server: &Arc<Server>) {
     server.tasks.spawn("health", monitor::run(server.clone()));
     server.tasks.spawn("new links", links::meet_new_nodes(server.clone()));
+    server.tasks.spawn("replaced entries", replaced::run(server.clone()));
     server.tasks.spawn("fitness", fitness::run(server.clone()));
 }

@@ -111,6 +111,7 @@ pub fn problems(status: &ClusterStatusResponse) -> Vec<String> {
             .into_iter()
             .flatten(),
     );
+    problems.extend(status.nodes.iter().flat_map(|node| threats_to_writes(node, status.nodes.len())));
     let missed = survival::goal(status).filter(|goal| !survival::survived(status).contains(goal));
     problems.extend(
         missed.map(|goal| format!("the cluster misses its goal to survive the loss of {}", survival::describe(goal))),
@@ -138,6 +139,30 @@ fn only_copy(status: &ClusterStatusResponse) -> Option<String> {
         "node {old} was started from an older image of its disk, so node {down} may have the only copy of some writes: keep \
          its data directory, and see docs/repair.md#a-node-has-diverged"
     ))
+}
+
+fn threats_to_writes(node: &NodeStatus, nodes: usize) -> Vec<String> {
+    let NodeStatus { node_id: id, entries_in_doubt, foreign_caller, lacks_member_file, .. } = *node;
+    let mut threats = Vec::new();
+    if entries_in_doubt > 0 {
+        threats.push(format!(
+            "node {id} has the only copy of replaced entries ({entries_in_doubt}), which may be acknowledged writes if another \
+             node's disk was set back: see docs/repair.md#replaced-entries, and then run `everstep cluster disarm`"
+        ));
+    }
+    if foreign_caller > 0 {
+        threats.push(format!(
+            "node {foreign_caller} of another cluster with the same name calls node {id}, and both clusters may accept writes: \
+             stop one of them"
+        ));
+    }
+    if lacks_member_file && nodes > 1 {
+        threats.push(format!(
+            "node {id} cannot write its member file, so it would found another cluster after the loss of its disk: add `join` \
+             to its configuration"
+        ));
+    }
+    threats
 }
 
 fn slow_syncs(node: &NodeStatus) -> String {
@@ -304,6 +329,14 @@ mod tests {
         );
         assert!(after(2, |_| {}).starts_with("the cluster has two nodes"));
         assert!(after(1, |status| status.nodes[0].configured_nodes = 3).starts_with("node 1 has the only copy"));
+    }
+
+    #[test]
+    fn a_possible_loss_or_second_writer_is_a_problem() {
+        let mut status = healthy(3);
+        status.nodes[1] = NodeStatus { entries_in_doubt: 4, foreign_caller: 1, lacks_member_file: true, ..node(2) };
+        let found = problems(&status).concat();
+        assert!(["entries (4)", "node 1 of another cluster", "member file"].iter().all(|part| found.contains(part)));
     }
 
     #[test]

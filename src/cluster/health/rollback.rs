@@ -4,26 +4,29 @@
 //! start it records the downtime since its last timestamp. If another node knows a timestamp within that downtime, the disk
 //! was rolled back. Only timestamps of one node are compared, and they never decrease, so a wrong clock raises no false
 //! alarm. Nodes store the rollbacks that they know, and pass them on.
+//!
+//! An image of the last seconds lacks no timestamp. So nodes also pass on the starts at which a node could not rule one out.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use everstep_base::{blocking, clock, periodic};
+use everstep_base::periodic;
 use everstep_raft::Origin;
 use everstep_storage::identity::Note;
-use everstep_storage::{truncated, StoreError};
+use everstep_storage::{LogStore, StoreError};
 use parking_lot::Mutex;
-use proto::everstep::admin::v1::{Downtime, Uptime};
+use proto::everstep::admin::v1::{Downtime, UncheckedStart, Uptime};
 use proto::Message;
 use tokio::sync::Notify;
 
-use crate::Server;
+use super::replaced::may_have_forgotten;
+use crate::{NodeMetadata, Server};
 
 const WRITE_INTERVAL: Duration = Duration::from_secs(4);
-const PRUNE_INTERVAL: Duration = Duration::from_secs(3600);
 const DOWNTIMES_MAX: usize = 32;
+const UNCHECKED_STARTS_MAX: usize = 64;
 
 pub(crate) struct Uptimes {
     own: Mutex<Uptime>,
@@ -34,9 +37,15 @@ pub(crate) struct Uptimes {
 }
 
 impl Uptimes {
-    pub(crate) fn load(directory: &Path, started: i64) -> Result<Self, StoreError> {
+    pub(crate) fn load(metadata: &NodeMetadata, log: &LogStore) -> Result<Self, StoreError> {
+        let mut own = restarted(stored(&metadata.data_dir)?, metadata.started);
+        if let [Downtime { from, until }, previous, ..] = own.downtimes[..] {
+            if !log.is_as_left_by(previous.until)? {
+                add_starts(&mut own, &[UncheckedStart { node_id: metadata.node.node_id, from, until }]);
+            }
+        }
         Ok(Self {
-            own: Mutex::new(restarted(stored(directory)?, started)),
+            own: Mutex::new(own),
             others: Mutex::default(),
             rolled_back: Mutex::default(),
             has_news: Notify::new(),
@@ -59,16 +68,29 @@ fn restarted(mut uptime: Uptime, now: i64) -> Uptime {
     uptime
 }
 
+fn add_starts(uptime: &mut Uptime, starts: &[UncheckedStart]) {
+    let all = &mut uptime.unchecked_starts;
+    all.extend(starts);
+    all.sort_by_key(|start| std::cmp::Reverse((start.until, start.from, start.node_id)));
+    all.dedup();
+    all.truncate(UNCHECKED_STARTS_MAX);
+}
+
 /// Returns the downtime of a node during which the witness has seen it write.
 fn forgotten(node: u64, uptime: &Uptime, witness: &Uptime) -> Option<Downtime> {
     let seen = *witness.seen.get(&node)?;
     uptime.downtimes.iter().copied().find(|down| down.from < seen && seen < down.until)
 }
 
-/// Returns whether another node's answer shows a rollback whose effect on this node's logs is still open.
+/// Returns whether another node's answer shows or allows a rollback whose effect on this node's logs is still open.
 pub(crate) fn casts_doubt(own: &Uptime, node: u64, its: &Uptime) -> bool {
     let is_news = |(node, start)| own.rollbacks.get(node) < Some(start);
-    own.doubts_log || forgotten(node, its, own).is_some() || its.rollbacks.iter().any(is_news)
+    let is_near_the_end =
+        |start| !own.unchecked_starts.contains(start) && may_have_forgotten(start, &(own.written..=own.written));
+    own.doubts_log
+        || its.unchecked_starts.iter().any(is_near_the_end)
+        || forgotten(node, its, own).is_some()
+        || its.rollbacks.iter().any(is_news)
 }
 
 impl Server {
@@ -86,6 +108,7 @@ impl Server {
         else {
             return;
         };
+        add_starts(&mut self.uptimes.own.lock(), &uptime.unchecked_starts);
         uptime.rollbacks.iter().for_each(|(node, start)| self.note_rollback(*node, *start));
         // This node's clock may have gone back with its disk.
         if let Some(&seen) = uptime.seen.get(&this_node).filter(|seen| **seen > own.written && own.written > 0) {
@@ -142,10 +165,15 @@ impl Server {
             own.doubts_log &= !is_confirmed;
             own.clone()
         };
-        next.written = crate::now().max(next.written).max(next.downtimes.first().map_or(0, |down| down.until)) + 1;
+        let started = next.downtimes.first().map_or(0, |down| down.until);
+        next.written = crate::now().max(next.written).max(started) + 1;
         match self.write_note(Note::Uptime, hex::encode(next.encode_to_vec())).await {
             Ok(()) => self.uptimes.own.lock().written = next.written,
             Err(error) => tracing::debug!(%error, "cannot record that this node runs"),
+        }
+        if !self.metadata.names_no_member || !next.seen.is_empty() {
+            let recorded = self.groups.log_store().record_syncs(started);
+            recorded.unwrap_or_else(|error| tracing::debug!(%error, "cannot record the log's syncs in shared memory"));
         }
     }
 }
@@ -160,17 +188,6 @@ pub(crate) async fn record_uptime(server: Arc<Server>) {
         if server.directory.peers.nodes().len() > 1 && server.groups.has_data(crate::SYSTEM_SHARD) {
             server.write_uptime().await;
         }
-    }
-}
-
-/// Deletes the copies of replaced entries once they are old. Runs until dropped.
-pub(crate) async fn prune_truncated(data_dir: PathBuf) {
-    loop {
-        let (data_dir, now) = (data_dir.clone(), clock::wall());
-        if let Ok(Err(error)) = blocking::spawn(move || truncated::prune(&data_dir, now)).await {
-            tracing::warn!(%error, "cannot delete old copies of replaced entries");
-        }
-        tokio::time::sleep(PRUNE_INTERVAL).await;
     }
 }
 

@@ -1,6 +1,7 @@
 //! Status of this node, and of the whole cluster as merged from all nodes.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -92,6 +93,9 @@ impl Server {
             fencing: Some(self.fencing()),
             uptime: Some(self.uptimes.own()),
             rolled_back: self.uptimes.rolled_back.lock().iter().copied().collect(),
+            entries_in_doubt: self.entries_in_doubt(),
+            foreign_caller: self.directory.peers.identity().foreign_caller().unwrap_or_default(),
+            lacks_member_file: metadata.names_no_member && self.lacks_member_file.load(Ordering::Relaxed),
             broken_links: self.broken_links(),
             configured_nodes: metadata.configured_nodes,
             names_no_member: metadata.names_no_member,

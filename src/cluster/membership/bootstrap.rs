@@ -91,7 +91,6 @@ pub async fn bootstrap(server: &Arc<Server>, plan: &Bootstrap) -> Result<(), Boo
         server.write_uptime().await;
     }
     server.tasks.spawn("uptime", health::rollback::record_uptime(server.clone()));
-    server.tasks.spawn("replaced entries", health::rollback::prune_truncated(plan.data_dir.clone()));
     if let Some(path) = plan.member_file.clone().filter(|path| server.metadata.names_no_member || path.exists()) {
         member_file::check(server, &path)?;
         server.tasks.spawn("member file", member_file::keep(server.clone(), path));

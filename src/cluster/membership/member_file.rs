@@ -4,6 +4,7 @@
 //! has other members, it therefore keeps a file outside that directory. So does a recovered node, whose former cluster may run.
 
 use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -46,18 +47,19 @@ fn describe(server: &Server) -> Option<String> {
 /// Runs until dropped.
 pub(super) async fn keep(server: Arc<Server>, path: PathBuf) {
     // After a crash the rows may be older than the file, so only a node that has seen the others leave deletes it.
-    let (mut changed, mut recorded, mut has_warned) = (server.directory.row_versions.watch_cluster(), None, false);
+    let (mut changed, mut recorded) = (server.directory.row_versions.watch_cluster(), None);
     loop {
         let grown = describe(&server).filter(|_| server.directory.rows().nodes.len() > 1);
         let is_recovered = server.directory.cluster().is_some_and(|cluster| cluster.recovered != 0);
         let wanted = grown.or_else(|| is_recovered.then(|| RECOVERED.into()));
         if wanted == recorded {
+            server.lacks_member_file.store(false, Ordering::Relaxed);
             changed.changed().await.expect("the server has the sender");
             continue;
         }
         let (data_dir, path, text) = (server.data_dir().to_owned(), path.clone(), wanted.clone());
         if let Ok(Err(error)) = blocking::spawn(move || record(&data_dir, &path, text)).await {
-            if !std::mem::replace(&mut has_warned, true) {
+            if !server.lacks_member_file.swap(true, Ordering::Relaxed) {
                 tracing::warn!(%error, "cannot write the member file: add `join` to the configuration, or see --member-file");
             }
             sleep(RETRY_DELAY).await;

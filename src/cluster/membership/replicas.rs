@@ -200,7 +200,7 @@ async fn check_for_only_copy(server: &Server, group: &Group) -> anyhow::Result<(
         ));
     }
     ensure!(applied.iter().any(|entry| entry.index >= last.index), "its leader is behind");
-    Ok(())
+    Ok(server.groups.keep_replaced(group, applied.iter().map(id).collect()).await?)
 }
 
 /// Frees the space of the rows that splits have given to other shards, in one replica at a time.

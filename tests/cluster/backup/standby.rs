@@ -130,7 +130,7 @@ async fn a_primary_that_returns_after_a_forced_promotion_is_sealed() {
     }
     primary.shutdown().await;
     fs_err::rename(&storage, &aside).expect("the storage is lost too");
-    expect(&standby, "standby promote --force --yes", true, "could NOT be told");
+    expect(&standby, "standby promote --force --fenced --yes", true, "could NOT be told");
     start_workflow(&standby, "next").await.expect("it is promoted");
     let rows = standby.router().read(Target::Shard(1), soon()).await.expect("it leads");
     assert!(statemachine::tables::shard_row(&rows).is_ok_and(|row| row.lost_at > 0), "workers' caches are distrusted");
@@ -230,7 +230,7 @@ async fn a_recovery_and_a_promotion_exclude_each_other() {
     until(&standby, "it learns of it", |status| status.nodes[0].standby_error.contains("was recovered")).await;
     expect(&standby, "standby promote --force --yes", false, "was recovered");
     fs_err::remove_file(storage.join(&uuid).join("claims/0000000001")).expect("the recovered cluster is lost");
-    expect(&standby, "standby promote --force --yes", true, "seals itself");
+    expect(&standby, "standby promote --force --fenced --yes", true, "seals itself");
     assert!(recover().await.is_err_and(|error| error.is::<Succeeded>()));
     standby.shutdown().await;
 }

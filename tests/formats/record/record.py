@@ -265,7 +265,7 @@ def takeover(cluster: Cluster, release: argparse.Namespace) -> None:
         races.open_family(session(target(primary.api[1]), "family", 20))
         time.sleep(5)
     away = storage.rename(cluster.folder / "away")
-    cluster.operate("standby", "promote", "--force", "--yes")
+    cluster.operate("standby", "promote", "--force", "--yes", *["--fenced"] * (release.format >= 4))
     away.rename(storage)
     races.close_family(session(target(cluster.api[1]), "family", 20))
     time.sleep(10)

@@ -56,7 +56,11 @@ pub async fn inject(faults: impl IntoIterator<Item = Fault>) {
         world::count("faults");
         world::with(|world| world.faults.push(fault));
         match fault {
-            Fault::Killed(node) | Fault::PoweredOff(node) => machines::order(node, Order::Kill).await,
+            Fault::Killed(node) => machines::order(node, Order::Kill).await,
+            Fault::PoweredOff(node) => {
+                machines::order(node, Order::Kill).await;
+                machines::remove(&machines::shared_memory(node));
+            }
             Fault::Terminated(node) => machines::order(node, Order::Terminate).await,
             _ => {}
         }

@@ -68,6 +68,10 @@ pub fn member_file(node: u64) -> PathBuf {
     data_dir(node).with_extension("member")
 }
 
+pub fn shared_memory(node: u64) -> PathBuf {
+    data_dir(node).with_extension("memory")
+}
+
 pub fn remove(folder: &Path) {
     if folder.exists() {
         fs_err::remove_dir_all(folder).expect("a folder of the run can be removed");
@@ -168,6 +172,7 @@ fn boot(number: u64) -> Process {
 fn start(config: Config) -> Process {
     world::note(format!("n{} starts", config.node_id));
     let process = boot(config.node_id);
+    fs_err::create_dir_all(shared_memory(config.node_id)).expect("a folder can be created");
     let member_file = Some(member_file(config.node_id));
     let node = everstep_node::run(config, member_file, process.stop.clone());
     process.runtime.spawn(async {

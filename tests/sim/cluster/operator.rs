@@ -7,7 +7,7 @@ use everstep_base::transport::{self, Settings};
 use everstep_cluster::problems;
 use futures::future::join_all;
 use proto::everstep::admin::v1::admin_client::AdminClient;
-use proto::everstep::admin::v1::{ClusterStatusRequest, ClusterStatusResponse, ReplaceNodeRequest};
+use proto::everstep::admin::v1::{ClusterStatusRequest, ClusterStatusResponse, DisarmRequest, ReplaceNodeRequest};
 use proto::grpc::health::v1::health_check_response::ServingStatus;
 use proto::grpc::health::v1::health_client::HealthClient;
 use proto::grpc::health::v1::HealthCheckRequest;
@@ -63,12 +63,18 @@ pub async fn serving(nodes: &[u64]) -> Vec<u64> {
     join_all(asked).await.into_iter().flatten().collect()
 }
 
-/// Starts the nodes that are down, and waits until all serve and the status has no problem.
+/// Starts the nodes that are down, and waits until all serve and the status has no problem. The operator knows that no
+/// disk was set back.
 pub async fn bring_up(site: &Site) {
     eventually(90, "progress", async || {
         site.start_all().await;
         crate::checks::no_node_has_exited(site);
-        let (problems, serving) = (problems(&status(pick(&site.nodes)).await?), serving(&site.nodes).await);
+        let status = status(pick(&site.nodes)).await?;
+        for node in status.nodes.iter().filter(|node| node.entries_in_doubt > 0) {
+            world::count("disarmed alarms");
+            within(5, admin(node.node_id).disarm(DisarmRequest { entries: node.entries_in_doubt })).await.ok();
+        }
+        let (problems, serving) = (problems(&status), serving(&site.nodes).await);
         let is_healthy = problems.is_empty() && serving == site.nodes;
         is_healthy.then_some(()).ok_or_else(|| format!("without faults, {serving:?} serve, with {problems:?}"))
     })

@@ -48,6 +48,13 @@ impl Site {
         self
     }
 
+    /// Sets `raft.round_trip`, and so lengthens the nodes' timers.
+    pub fn with_round_trip(mut self, time: Duration) -> Self {
+        self.settings =
+            self.settings.replace("raft = { ", &format!("raft = {{ round_trip = '{}ms', ", time.as_millis()));
+        self
+    }
+
     /// Makes the nodes serve clients from the leaders' replicas only.
     pub fn with_hidden_replicas(mut self, are_hidden: bool) -> Self {
         if are_hidden {

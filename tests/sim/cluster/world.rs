@@ -225,6 +225,10 @@ impl Simulator for Hardware {
         }
     }
 
+    fn shared_memory(&self) -> std::path::PathBuf {
+        crate::machines::shared_memory(with(|world| world.current))
+    }
+
     fn exit(&self, why: String) -> ! {
         with(|world| world.end_process(Some(why)));
         std::panic::resume_unwind(Box::new(()))

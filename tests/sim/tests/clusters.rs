@@ -48,8 +48,14 @@ fn a_write_acknowledged_just_before_a_crash_outlasts_an_old_image() {
 }
 
 #[test]
-fn the_only_copy_of_a_forgotten_write_is_kept() {
+fn the_only_copy_of_a_forgotten_write_is_kept_and_reported() {
     passes(&["37"], "faults");
+    passes(&["87"], "refused starts");
+}
+
+#[test]
+fn killed_processes_leave_no_entries_in_doubt() {
+    passes(&["77"], "truncations");
 }
 
 #[test]

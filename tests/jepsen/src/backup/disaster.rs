@@ -50,7 +50,8 @@ impl Disaster {
         let (nodes, led) = (primary.ids(), primary.leaders().await.into_keys().filter(|shard| *shard > 0).collect());
         futures::future::try_join_all(nodes.iter().map(|&node| primary.kill(node))).await?;
         let (begin, begun) = (recorder.now(), Instant::now());
-        let promoted = self.standby.operate(&["standby", "promote", "--force", "--yes"], &self.standby.ids()).await?;
+        let promoted =
+            self.standby.operate(&["standby", "promote", "--force", "--fenced", "--yes"], &self.standby.ids()).await?;
         self.write().await?;
         let (serves, moment) = (begun.elapsed(), promoted["moment"].as_str().unwrap_or_default());
         self.moment = chrono::DateTime::parse_from_rfc3339(moment)?.timestamp_nanos_opt();

@@ -61,7 +61,7 @@ async fn restore(site: &Site, standby: bool) {
 }
 
 pub async fn restore_with(site: &Site, options: RestoreOptions<'_>) {
-    let config = site.config(site.nodes[0]);
+    let (config, options) = (site.config(site.nodes[0]), RestoreOptions { continue_archive: true, ..options });
     let restored =
         async || everstep_backup::restore(&storage(), options, &config).await.map_err(|error| format!("{error:#}"));
     eventually(60, "progress", restored).await;
@@ -137,6 +137,12 @@ async fn beside_a_running_primary(primary: &Site, standby: &Site) -> Option<Dura
         });
     }
     let until = copied_until().await;
+    if !has_lease && !primary.nodes.iter().any(|node| can_read_bucket(*node)) {
+        world::count("promotions without a fence");
+        let request = PromoteStandbyRequest { force: true, requires_fence: true, ..Default::default() };
+        let answer = within(600, admin(standby.nodes[0]).promote_standby(request)).await;
+        require(answer.is_err(), "safety", || "promoted, although nothing stops the primary".into());
+    }
     let promoted = eventually(0, "progress", async || promote(standby, true).await).await;
     if has_lease {
         world::count("leases");

@@ -76,8 +76,16 @@ async fn replicas_of(node: u64) -> Vec<ReplicaStatus> {
 
 /// Each change meets faults that last for one of these numbers of seconds.
 pub async fn under_faults(lengths: &[u64]) {
-    let has_backup = percent(30);
-    let mut site = Site::new(1..=pick(&[3, 3, 4, 5]), has_backup.then_some(20));
+    let log_every = percent(30).then_some(20);
+    change_under_faults(Site::new(1..=pick(&[3, 3, 4, 5]), log_every), lengths).await;
+}
+
+pub async fn for_hours() {
+    let site = Site::new(1..=pick(&[3, 4]), percent(30).then_some(20));
+    change_under_faults(site.with_round_trip(Duration::from_millis(500)), &[1800, 3600]).await;
+}
+
+async fn change_under_faults(mut site: Site, lengths: &[u64]) {
     bring_up(&site).await;
     let load = Load::start(&site.nodes, 300);
     for round in 0..pick(&[2, 3]) {
@@ -107,7 +115,7 @@ pub async fn under_faults(lengths: &[u64]) {
         come_to_rest(&site).await;
     }
     checks::safety(&site, &load).await;
-    if has_backup {
+    if site.config(site.nodes[0]).backup.storage.is_some() {
         backup_catches_up().await;
     }
 }

@@ -181,9 +181,9 @@ pub async fn last_write_set_back() {
     });
 }
 
-/// Two nodes lose power just after a write, and one disk forgets only that write, which looks like a crash. The other node
-/// must keep its copy.
-pub async fn last_write_forgotten() {
+/// Two nodes crash just after a write, and one disk forgets only that write, which looks like a crash. The other node
+/// must keep its copy, and the status must say so until an operator has seen it. Without a power cut, nothing may be lost.
+pub async fn last_write_forgotten(crash: fn(u64) -> Fault) {
     let site = Site::new(1..=3, None);
     bring_up(&site).await;
     let load = Load::start(&site.nodes, 0);
@@ -195,7 +195,7 @@ pub async fn last_write_forgotten() {
     machines::copy_at_rest(&data_dir(forgetful), &image);
     let started = load::start_order(client(keeper), "the-last-order", "nobody").await;
     require(started.is_ok(), "progress", || format!("two of three nodes answer {started:?}"));
-    faults::inject([keeper, forgetful].map(Fault::PoweredOff)).await;
+    faults::inject([faults::crash(keeper), crash(forgetful)]).await;
     faults::heal();
     machines::copy(&image, &data_dir(forgetful));
     for node in [forgetful, absent] {
@@ -206,11 +206,54 @@ pub async fn last_write_forgotten() {
     seconds(15).await;
     site.start(keeper).await;
     seconds(10).await;
+    if crash(forgetful) == Fault::Killed(forgetful) {
+        world::count("refused starts");
+        let is_refused = exit_of(forgetful).is_some_and(|why| why.contains("entries are lost"));
+        require(is_refused && exit_of(keeper).is_none(), "safety", || "a node runs without its last sync".into());
+        return checks::replicas_are_equal(&[keeper, absent]).await;
+    }
     let files = truncated::files(&data_dir(keeper)).expect("the folder can be read");
     let mut entries = truncated::Entries::new();
-    files.iter().for_each(|(_, path)| truncated::read(path, &mut entries).expect("the file is whole"));
+    files.iter().for_each(|file| truncated::read(&file.path, &mut entries).expect("the file is whole"));
     let is_kept = entries.values().any(|entry| String::from_utf8_lossy(&entry.payload).contains("the-last-order"));
     world::count(if is_kept { "writes set aside" } else { "nodes that stopped" });
     let has_stopped = exit_of(keeper).is_some_and(|why| why.contains("only copy"));
     require(is_kept || has_stopped, "safety", || "the only copy of the last write is gone".into());
+    if !has_stopped {
+        faults::inject([keeper, forgetful].map(faults::crash)).await;
+        faults::heal();
+        site.start_all().await;
+        seconds(10).await;
+        require(entries_in_doubt(absent).await > 0, "truth", || "the last write is lost in silence".into());
+        bring_up(&site).await;
+    }
+}
+
+async fn entries_in_doubt(node: u64) -> u64 {
+    let status = operator::eventually(10, "progress", async || operator::status(node).await).await;
+    status.nodes.iter().map(|node| node.entries_in_doubt).sum()
+}
+
+/// A leader's last entries are replaced after all processes were killed. The disks are whole, so that is no alarm.
+pub async fn killed_with_whole_disks() {
+    let site = Site::new(1..=3, None);
+    bring_up(&site).await;
+    let load = Load::start(&site.nodes, 0);
+    seconds(10).await;
+    load.pause.set(20);
+    seconds(1).await;
+    let leader = checks::shards(&site).await[1].leader;
+    let others = [leader % 3 + 1, (leader + 1) % 3 + 1];
+    faults::inject([others[0], others[1], leader].map(Fault::Killed)).await;
+    load.pause.set(0);
+    faults::heal();
+    for nodes in [&others[..], &[leader]] {
+        for node in nodes {
+            site.start(*node).await;
+        }
+        seconds(10).await;
+    }
+    truncated::files(&data_dir(leader)).iter().flatten().for_each(|_| world::count("truncations"));
+    require(entries_in_doubt(leader).await == 0, "truth", || "an alarm, although no disk can have forgotten".into());
+    checks::safety(&site, &load).await;
 }

@@ -8,8 +8,12 @@ mod lost_disks;
 mod mishaps;
 mod settings;
 
+use crate::faults::Fault;
+
 /// The seeds from this one on move replicas and split shards.
 const FIRST_OF_GROWTH: u64 = 1_000_000;
+/// The seeds from this one on do that for hours, with the timers of a cluster over several regions.
+const FIRST_OF_LONG_GROWTH: u64 = 1_500_000;
 /// The seeds from this one on change settings.
 const FIRST_OF_SETTINGS: u64 = 2_000_000;
 /// The seeds from this one on have concurrency limits.
@@ -38,6 +42,9 @@ pub async fn of_seed(seed: u64) {
     if seed >= FIRST_OF_SETTINGS {
         return settings::under_faults().await;
     }
+    if seed >= FIRST_OF_LONG_GROWTH {
+        return growth::for_hours().await;
+    }
     if seed >= FIRST_OF_GROWTH {
         return match seed % 10 {
             0 => growth::under_faults(&[3600]).await,
@@ -63,7 +70,9 @@ pub async fn of_seed(seed: u64) {
         6 if seed % 50 == 46 => lost_disks::emptied_first_node().await,
         6 => lost_disks::emptied().await,
         7 if seed % 50 == 47 => lost_disks::last_write_set_back().await,
-        7 if seed % 50 == 37 => lost_disks::last_write_forgotten().await,
+        7 if seed % 100 == 37 => lost_disks::last_write_forgotten(Fault::PoweredOff).await,
+        7 if seed % 100 == 87 => lost_disks::last_write_forgotten(Fault::Killed).await,
+        7 if seed % 100 == 77 => lost_disks::killed_with_whole_disks().await,
         7 => lost_disks::set_back().await,
         9 if seed % 50 == 49 => failover::recovered_beside_a_majority().await,
         _ => failover::run().await,

@@ -18,6 +18,16 @@ pub struct LogStore {
     disk: Arc<Disk>,
     queue: Arc<Queue>,
     shards: Mutex<BTreeMap<u32, Arc<ShardLog>>>,
+    pub truncated: Truncated,
+}
+
+/// Keeps nothing: simulated disks lose only data that was not acknowledged.
+pub struct Truncated;
+
+impl Truncated {
+    pub fn save(&self, _: u32, _: &[LogEntry], _: std::ops::RangeInclusive<i64>, _: bool) -> std::io::Result<()> {
+        Ok(())
+    }
 }
 
 impl LogStore {
@@ -25,7 +35,7 @@ impl LogStore {
         let (disk, queue) = (disk::of(directory), Arc::new(Queue::default()));
         // The syncer task ends when its node stops.
         tokio::spawn(syncer::run(disk.clone(), queue.clone()));
-        Ok(Arc::new(Self { disk, queue, shards: Mutex::default() }))
+        Ok(Arc::new(Self { disk, queue, shards: Mutex::default(), truncated: Truncated }))
     }
 
     pub fn sync_time(&self) -> std::time::Duration {
@@ -124,11 +134,6 @@ impl ShardLog {
         let view = self.lock();
         let purged = view.rows.purged.is_some_and(|purged| purged.index >= id.index);
         Ok(purged || view.rows.entries.get(&id.index).is_some_and(|entry| entry.id == id))
-    }
-
-    /// Keeps nothing: simulated disks lose only data that was not acknowledged.
-    pub fn set_aside(&self, _entries: &[LogEntry]) -> Result<(), StoreError> {
-        Ok(())
     }
 
     pub fn appended_bytes(&self) -> u64 {
