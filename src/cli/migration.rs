@@ -159,8 +159,8 @@ enum Step<R: Remote> {
         /// goes on, its activities run on both sides.
         #[arg(long)]
         workers_stop_together: bool,
-        /// Finish an import although the task queues of pending activities cannot be closed, as before Temporal 1.31. A worker
-        /// that is only too busy to poll later runs them on Temporal too.
+        /// Finish an import although the task queues of pending activities cannot be closed, as before Temporal 1.31, or an
+        /// attempt that needs heartbeats is running. A worker that is only too busy to poll then runs them on Temporal too.
         #[arg(long)]
         busy_workers_stopped: bool,
         /// Finish an import although activities time out during the wait for Temporal's workers.

@@ -22,6 +22,7 @@ pub struct Attempt {
     started: i64,
     is_paused: bool,
     is_last: bool,
+    needs_heartbeats: bool,
     /// When the first of its timeouts passes.
     deadline: Option<i64>,
 }
@@ -43,6 +44,7 @@ impl Attempt {
             worker: info.last_worker_identity.clone(),
             started,
             is_paused: info.paused,
+            needs_heartbeats: heartbeat > 0,
             is_last: (1..=info.attempt).contains(&info.maximum_attempts),
             deadline: earliest(own, Some(time_of(info.expiration_time)).filter(|time| *time > 0)),
         }
@@ -62,6 +64,7 @@ impl Attempt {
             worker: row.last_worker_identity.clone(),
             started,
             is_paused: row.pause.is_some(),
+            needs_heartbeats: row.heartbeat > 0,
             is_last: row.retry_policy.as_ref().is_some_and(|it| (1..=row.attempt).contains(&it.maximum_attempts)),
             deadline: earliest(own, after(row.scheduled_time, row.schedule_to_close)),
         }
@@ -90,6 +93,8 @@ pub struct Activities {
     queues: BTreeMap<String, Queue>,
     /// The earliest deadline, with its activity.
     first_timeout: Option<(i64, String)>,
+    /// A running activity that the target would retry while its worker still sends heartbeats to the source.
+    pub may_overlap: Option<String>,
 }
 
 #[derive(Debug, Default, Clone)]
@@ -115,6 +120,9 @@ impl Activities {
         }
         if !attempt.is_paused {
             queue.has_attempts_left |= !is_running || !attempt.is_last;
+            if is_running && attempt.needs_heartbeats && !attempt.is_last {
+                self.may_overlap = Some(attempt.name.clone());
+            }
             let timeout = attempt.deadline.map(|deadline| (deadline, attempt.name));
             self.first_timeout = earliest(self.first_timeout.take(), timeout);
         }
@@ -127,6 +135,7 @@ impl Activities {
             other.busy.into_iter().for_each(|(worker, started)| queue.add_busy(worker, started));
         }
         self.first_timeout = earliest(self.first_timeout.take(), other.first_timeout);
+        self.may_overlap = self.may_overlap.take().or(other.may_overlap);
     }
 
     /// Returns the task queues on which the source can still give out an attempt.

@@ -1,6 +1,6 @@
 //! What descriptions and histories tell of the attempts of activities around a hand-over.
 
-use proto::temporal::api::enums::v1::TimeoutType;
+use proto::temporal::api::enums::v1::{EventType, TimeoutType};
 use proto::temporal::api::failure::v1::failure::FailureInfo;
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::HistoryEvent;
@@ -58,4 +58,8 @@ pub fn timed_out(history: &[HistoryEvent], moved: usize) -> impl Iterator<Item =
         let last_use = before(time_of(end.event_time), options.heartbeat_timeout).max(started);
         Some(TimedOut { activity_id: &options.activity_id, started, last_use })
     })
+}
+
+pub fn has_timed_out_since(events: &[HistoryEvent], time: i64) -> bool {
+    events.iter().any(|event| event.event_type() == EventType::ActivityTaskTimedOut && time_of(event.event_time) > time)
 }

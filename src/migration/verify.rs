@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use futures::{Stream, StreamExt, TryStreamExt};
-use proto::everstep::migration::v1::StandaloneRef;
+use proto::everstep::migration::v1::{standalone::Kind as Rows, Standalone, StandaloneRef};
 use proto::temporal::api::common::v1::WorkflowExecution;
-use proto::temporal::api::enums::v1::{EventType, PendingActivityState};
+use proto::temporal::api::enums::v1::{ActivityExecutionStatus, EventType, PendingActivityState};
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::HistoryEvent;
 use proto::temporal::api::schedule::v1::schedule_action::Action;
@@ -31,6 +31,8 @@ use crate::references::References;
 use crate::settings::Names;
 
 const OWED_CALLBACK: &str = "only the source delivers its callback, which has not arrived yet";
+const LOST_IN_PAUSE: &str = "has timed out at the source during the pause";
+const LOST_RESULT: &str = "was running at the hand-over, and has timed out at the target; it may have done its work";
 
 /// How far the migration has come.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -46,6 +48,8 @@ enum Phase {
 
 enum Verdict {
     Equal,
+    /// Equal so far. An attempt that began at the source is still running.
+    AwaitsResult,
     /// The run was not meant to be moved, or no longer exists.
     Skipped,
     Differs(String),
@@ -57,7 +61,7 @@ pub async fn all(migration: &Arc<Migration>) -> anyhow::Result<Report> {
     let query =
         if phase == Phase::CopyingClosed { "ExecutionStatus != 'Running' AND ExecutionStatus != 'Paused'" } else { "" };
     let progress = Progress::new("compared", source.count_runs(query).await?);
-    let mut pass = Pass { migration, phase, progress, open: HashSet::new(), met: Met::default() };
+    let mut pass = Pass { migration, phase, progress, open: HashSet::new(), met: Met::default(), awaits_result: false };
     report.count("equal_runs", 0);
     pass.compare(runs::listed(source, query).map_ok(|info| runs::execution(&info)), &mut report).await?;
     if !source.is_everstep() {
@@ -72,12 +76,11 @@ pub async fn all(migration: &Arc<Migration>) -> anyhow::Result<Report> {
             run.into_iter().for_each(|run| report.problem(Problem::of_run(&run, "only the target has it")));
         }
     }
-    if pass.met.awaits_result {
-        report.note("activities that began at the source are still running, and may report there: verify again once they have ended");
-    }
     compare_the_rest(migration, phase, &mut report).await?;
     if target.is_everstep() {
-        compare_standalone(migration, phase, &mut report).await?;
+        if compare_standalone(migration, phase, &mut report).await? || pass.awaits_result {
+            report.note("activities that began at the source are still running, and may report there: keep its namespace, and verify again once they have ended");
+        }
         check_owner(migration, phase, &mut report).await?;
     } else if phase != Phase::CopyingClosed {
         standalone::report_unmoved(source, &mut report).await?;
@@ -127,7 +130,6 @@ struct Met {
     references: References,
     names: Names,
     is_open: bool,
-    awaits_result: bool,
 }
 
 struct Pass<'p> {
@@ -137,6 +139,7 @@ struct Pass<'p> {
     /// The ids of the compared runs that are open on either side.
     open: HashSet<String>,
     met: Met,
+    awaits_result: bool,
 }
 
 impl Pass<'_> {
@@ -159,10 +162,10 @@ impl Pass<'_> {
             self.progress.advance();
             self.open.extend(met.is_open.then(|| run.run_id.clone()));
             self.met.references.merge(&run, met.references);
-            self.met.awaits_result |= met.awaits_result;
+            self.awaits_result |= matches!(verdict, Verdict::AwaitsResult);
             self.met.names.merge(met.names);
             match verdict {
-                Verdict::Equal => report.count("equal_runs", 1),
+                Verdict::Equal | Verdict::AwaitsResult => report.count("equal_runs", 1),
                 Verdict::Skipped => report.count("skipped_runs", 1),
                 Verdict::Differs(how) => report.problem_once(Problem::of_run(&run, how)),
             }
@@ -236,7 +239,6 @@ async fn compare_run(
         return Ok(Verdict::Skipped);
     };
     met.is_open = original.is_open() || copy.as_ref().is_some_and(Described::is_open);
-    met.awaits_result = copy.as_ref().is_some_and(|copy| awaits_result(migration, phase, copy));
     met.names.add_attributes(original.info.search_attributes.as_ref());
     met.references = References::of(&original);
     met.references.add_events(&original, &history);
@@ -277,14 +279,16 @@ async fn compare_run(
     }
     let length = if is_handed_over { copy.info.history_length } else { moved as i64 };
     let copied = runs::history(target, run, length).await?.unwrap_or_default();
-    if let Some(how) =
-        history_difference(run, &history, &copied, moved).or_else(|| lost_result(migration, phase, &copied, moved))
-    {
+    let lost = || lost_activity(migration, phase, (&history, &copied), moved);
+    if let Some(how) = history_difference(run, &history, &copied, moved).or_else(lost) {
         return Ok(Verdict::Differs(how));
     }
     let owes_callback = original.rest.callbacks.iter().any(|callback| callbacks::is_due(callback.state()));
     if is_handed_over && owes_callback && (original.is_open() || later.is_empty()) {
         return Ok(Verdict::Differs(OWED_CALLBACK.into()));
+    }
+    if awaits_result(migration, phase, &copy) {
+        return Ok(Verdict::AwaitsResult);
     }
     let is_at_rest = !is_handed_over || (!original.is_open() && later.is_empty());
     Ok(is_at_rest
@@ -293,7 +297,7 @@ async fn compare_run(
         .map_or(Verdict::Equal, |what| Verdict::Differs(format!("its {what} differs"))))
 }
 
-/// Compares the events that were moved, and how the activities among them have fared.
+/// Compares the events that were moved.
 fn history_difference(
     run: &WorkflowExecution,
     original: &[HistoryEvent],
@@ -301,25 +305,36 @@ fn history_difference(
     moved: usize,
 ) -> Option<String> {
     let comparable = |event: Option<&HistoryEvent>| event.map(|event| comparable(event.clone(), run));
-    if let Some(at) = (0..moved).find(|at| comparable(original.get(*at)) != comparable(copied.get(*at))) {
-        return Some(format!("event {} differs", at + 1));
-    }
-    let timed_out: HashSet<_> = original.iter().filter_map(events::unstarted_activity).collect();
-    let id = copied
-        .iter()
-        .filter_map(events::unstarted_activity)
-        .find(|id| *id <= moved as i64 && !timed_out.contains(id))?;
-    Some(format!("the activity of event {id} has timed out at the target before a worker took it"))
+    let at = (0..moved).find(|at| comparable(original.get(*at)) != comparable(copied.get(*at)))?;
+    Some(format!("event {} differs", at + 1))
 }
 
-/// Names an activity whose last attempt was running at the hand-over, and has never reported to the target.
-fn lost_result(migration: &Migration, phase: Phase, copied: &[HistoryEvent], moved: usize) -> Option<String> {
-    let Phase::Finished(_) = phase else { return None };
-    let id =
-        attempts::timed_out(copied, moved).find(|attempt| !is_late(migration, phase, attempt.started))?.activity_id;
-    Some(format!(
-        "its activity {id:?} was running at the hand-over, and has timed out at the target; it may have done its work"
-    ))
+/// Names an activity that the move has made time out for good.
+fn lost_activity(
+    migration: &Migration,
+    phase: Phase,
+    (original, copied): (&[HistoryEvent], &[HistoryEvent]),
+    moved: usize,
+) -> Option<String> {
+    match phase {
+        Phase::Copying | Phase::CopyingClosed => None,
+        Phase::Finished(cut) if attempts::has_timed_out_since(copied.get(..moved)?, cut) => {
+            Some(format!("an activity {LOST_IN_PAUSE}"))
+        }
+        Phase::Finished(_) => {
+            let lost =
+                attempts::timed_out(copied, moved).find(|attempt| !is_late(migration, phase, attempt.started))?;
+            Some(format!("its activity {:?} {LOST_RESULT}", lost.activity_id))
+        }
+        Phase::Cut(_) => {
+            let timed_out: HashSet<_> = original.iter().filter_map(events::unstarted_activity).collect();
+            let id = copied
+                .iter()
+                .filter_map(events::unstarted_activity)
+                .find(|id| *id <= moved as i64 && !timed_out.contains(id))?;
+            Some(format!("the activity of event {id} has timed out at the target before a worker took it"))
+        }
+    }
 }
 
 /// Returns whether an attempt that began at the source is still running at the target.
@@ -339,7 +354,9 @@ fn has_expired(migration: &Migration, close_time: i64) -> bool {
     close_time != 0 && close_time.saturating_add(nanos_or_zero(retention.as_ref())) <= now()
 }
 
-async fn compare_standalone(migration: &Migration, phase: Phase, report: &mut Report) -> anyhow::Result<()> {
+/// Returns whether one of them awaits a result.
+async fn compare_standalone(migration: &Migration, phase: Phase, report: &mut Report) -> anyhow::Result<bool> {
+    let mut awaits_result = false;
     standalone::note_hidden(&migration.source, report).await?;
     for kind in standalone::KINDS {
         let verdicts = standalone::listed(&migration.source, kind, "").map_ok(|(named, _)| async move {
@@ -350,14 +367,15 @@ async fn compare_standalone(migration: &Migration, phase: Phase, report: &mut Re
         });
         let mut verdicts = std::pin::pin!(verdicts.try_buffer_unordered(standalone::CONCURRENCY));
         while let Some((verdict, named)) = verdicts.try_next().await? {
+            awaits_result |= matches!(verdict, Verdict::AwaitsResult);
             match verdict {
-                Verdict::Equal => report.count(standalone::names(kind).1, 1),
+                Verdict::Equal | Verdict::AwaitsResult => report.count(standalone::names(kind).1, 1),
                 Verdict::Skipped => {}
                 Verdict::Differs(how) => report.problem(standalone::problem(&named, how)),
             }
         }
     }
-    Ok(())
+    Ok(awaits_result)
 }
 
 async fn compare_one_standalone(migration: &Migration, phase: Phase, named: &StandaloneRef) -> Result<Verdict, Failed> {
@@ -376,13 +394,30 @@ async fn compare_one_standalone(migration: &Migration, phase: Phase, named: &Sta
     let owes_callback = callbacks::of_standalone(&original).iter().any(|row| callbacks::is_due(row.state()));
     Ok(match phase {
         Phase::Finished(_) if is_equal && owes_callback => Verdict::Differs(OWED_CALLBACK.into()),
-        _ if is_equal => Verdict::Equal,
+        _ if is_equal => fate(migration, phase, &copy, close_time),
         Phase::Finished(cut) if is_used_late(cut) => {
             Verdict::Differs("it was used at the source after the hand-over".into())
         }
-        Phase::Finished(cut) if close_time == 0 || close_time > cut => Verdict::Equal,
+        Phase::Finished(cut) if close_time == 0 || close_time > cut => fate(migration, phase, &copy, close_time),
         _ => Verdict::Differs("it differs".into()),
     })
+}
+
+/// Returns the verdict on a standalone activity or operation that was moved rightly.
+fn fate(migration: &Migration, phase: Phase, copy: &Standalone, closed_at_source: i64) -> Verdict {
+    let (Phase::Finished(cut), Some(Rows::Activity(rows))) = (phase, &copy.kind) else { return Verdict::Equal };
+    let Some((row, attempt)) = rows.execution.as_ref().zip(rows.activity.as_ref()) else { return Verdict::Equal };
+    let began_at_source = |started| started > 0 && !is_late(migration, phase, started);
+    let has_timed_out = row.status() == ActivityExecutionStatus::TimedOut && row.close_time > cut;
+    if has_timed_out && row.close_time == closed_at_source {
+        Verdict::Differs(format!("it {LOST_IN_PAUSE}"))
+    } else if has_timed_out && began_at_source(row.last_started_time) {
+        Verdict::Differs(format!("it {LOST_RESULT}"))
+    } else if row.close_time == 0 && began_at_source(attempt.started_time) {
+        Verdict::AwaitsResult
+    } else {
+        Verdict::Equal
+    }
 }
 
 /// Removes from an event what a server chooses for itself.

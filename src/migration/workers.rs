@@ -155,6 +155,18 @@ impl<'s> Watch<'s> {
         Ok(true)
     }
 
+    /// Fails if a worker may still be running an attempt that the target would retry for lack of heartbeats.
+    pub fn require_no_overlap(&self, activities: &Activities) -> anyhow::Result<()> {
+        let Some(activity) = activities.may_overlap.as_ref().filter(|_| !self.concessions.busy_workers_stopped) else {
+            return Ok(());
+        };
+        bail!(
+            "{activity} is running at {}. If its worker goes on sending heartbeats there, it runs on both sides: let the attempt \
+             end or time out, or make sure that all workers have stopped, and pass --busy-workers-stopped",
+            self.server
+        )
+    }
+
     pub fn note_closed(&self, report: &mut Report) {
         if let Some(first) = self.closed.first() {
             let server = self.server;

@@ -160,6 +160,19 @@ async def verify_finds_a_result_that_has_never_arrived(source, commands):
     assert "may have done its work" in str(await commands.run("import verify", code=1))
 
 
+async def a_running_attempt_is_not_retried_beside_its_worker(source, commands):
+    await run_activity(source, schedule_activity("orders", heartbeat_timeout={"seconds": 500}), identity="me")
+    assert "runs on both sides" in await commands.run("import finish", "--workers-stop-together", code=1)
+    await commands.run("import finish", "--workers-stop-together", "--busy-workers-stopped")
+
+
+async def a_timeout_in_the_pause_is_named(source, commands):
+    await run_activity(source, schedule_activity("orders", schedule_to_close_timeout={"seconds": 55}))
+    finished = await commands.run("import finish", "--let-activities-time-out")
+    assert "timed out for good" in " ".join(finished["notes"])
+    assert "during the pause" in str(await commands.run("import verify", code=1))
+
+
 async def has_timed_out(client):
     return "ACTIVITY_TASK_TIMED_OUT" in await event_types(client, "order")
 
@@ -219,6 +232,8 @@ def test_an_import_neither_doubles_nor_loses_activities_or_times(tmp_path):
         a_stopped_workflow_worker_does_not_vouch_for_its_process,
         no_activity_times_out_in_the_wait_without_consent,
         a_last_attempt_moves_before_it_times_out,
+        a_running_attempt_is_not_retried_beside_its_worker,
+        a_timeout_in_the_pause_is_named,
         verify_finds_a_last_attempt_that_has_timed_out,
         verify_finds_a_result_that_has_never_arrived,
         verify_finds_an_attempt_that_has_failed_on_temporal,

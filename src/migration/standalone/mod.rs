@@ -118,7 +118,10 @@ pub fn last_use(copy: &Standalone) -> i64 {
             let end = if row.status() == ActivityExecutionStatus::TimedOut { 0 } else { row.close_time };
             let failure = attempt.last_failure.as_ref().map(|failure| &failure.failure_info);
             let was_reported = failure.is_some_and(|info| !matches!(info, Some(FailureInfo::TimeoutFailureInfo(_))));
-            let failed = if was_reported && row.close_time == 0 { attempt.last_attempt_complete_time } else { 0 };
+            // A timeout may set the time of the last attempt's end too.
+            let is_before_end =
+                row.close_time == 0 || attempt.last_attempt_complete_time < row.close_time - statemachine::time::SECOND;
+            let failed = if was_reported && is_before_end { attempt.last_attempt_complete_time } else { 0 };
             row.schedule_time.max(row.last_started_time).max(attempt.last_heartbeat_time).max(failed).max(end)
         }),
         Some(Rows::Operation(rows)) => rows.execution.as_ref().map(|row| {

@@ -175,6 +175,7 @@ async fn prepare(
             found = last_pass(copier, copied_until, report).await?;
             watch.require_none(&found.queues).await?;
         }
+        watch.require_no_overlap(&found.queues.activities)?;
     }
     given_up::add_to(report, before_pause.problems);
     let Found { mut names, queues, refused_closed, .. } = found;
@@ -331,6 +332,12 @@ impl Pass<'_> {
                 }
                 Outcome::Read(read) => {
                     self.report.count("changed_runs", read.has_changed);
+                    if read.has_lost_activity {
+                        self.report.note(format!(
+                            "an activity of the workflow {:?} has timed out for good during the pause",
+                            run.workflow_id
+                        ));
+                    }
                     is_new(seen, &read.execution);
                     found.unsettled = found.unsettled.take().or(read.is_unsettled.then(|| read.execution.clone()));
                     let again = read.related.into_iter().chain(read.is_unsettled.then_some(read.execution));

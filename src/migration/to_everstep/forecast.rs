@@ -31,6 +31,9 @@ pub(super) async fn report(source: &Server, found: &Copied, report: &mut Report)
     if found.queues.has_activities() && source.version.is_before(Version::ZERO_RATE_LIMIT) {
         report.note("with pending activities, `finish` needs --busy-workers-stopped, because it cannot close the task queues of this version, and a busy worker looks stopped");
     }
+    if let Some(activity) = &found.queues.activities.may_overlap {
+        report.note(format!("`finish` stops for a running attempt that needs heartbeats, such as that of {activity}; see --busy-workers-stopped"));
+    }
     report.count("expected_pause_seconds", pause);
     report.note(format!("clients that call more than {PATIENCE_SECONDS} to 20 s before the pause ends get the error Unavailable with their SDK's defaults, and must call again; the pause begins when the first client is pointed at the target"));
     Ok(())

@@ -22,7 +22,7 @@ use crate::runs::{self, Described};
 use crate::server::Failed;
 use crate::settings::Names;
 use crate::workers::Queues;
-use crate::{events, now, time_of, Migration};
+use crate::{attempts, events, now, time_of, Migration};
 
 /// How long clients may retry a signal.
 const RETRY_TIME_MAX: i64 = 5 * MINUTE;
@@ -63,6 +63,8 @@ pub struct Read {
     pub is_unsettled: bool,
     /// A worker or a client has used the run since `quiet_since`.
     pub is_in_use: bool,
+    /// An activity has timed out for good since then.
+    pub has_lost_activity: bool,
     /// The runs that must be read after this one, because its new events prove that they have changed.
     pub related: Vec<WorkflowExecution>,
     pub names: Names,
@@ -269,6 +271,7 @@ impl Copier {
         let Some(since) = self.quiet_since else { return };
         read.is_in_use |=
             events.iter().any(|event| time_of(event.event_time) > since && events::is_from_outside(event));
+        read.has_lost_activity = attempts::has_timed_out_since(events, since);
         let recent = events.iter().filter(|event| time_of(event.event_time) > since - LIST_LAG_MAX);
         read.related.extend(recent.filter_map(|event| events::related_run(&read.execution.workflow_id, event)));
     }
