@@ -18,6 +18,7 @@ use tokio::time::{sleep, Instant};
 
 use crate::folders::Folders;
 use crate::runs_file::{info, rewrite, Head};
+use crate::verify::check_lone_index;
 use crate::walk::Walk;
 use crate::{flush, Archive, ArchiveError, CALL_TIMEOUT};
 
@@ -67,11 +68,10 @@ impl Archive {
                 response.given_up.push(folders.path(&folders.runs(found.id)));
                 continue;
             }
-            if found.is_lone_index(&folders).await? {
-                folders.storage.delete(&folders.index(found.id)).await?;
-                continue;
-            }
             let erased = async {
+                if found.is_lone_index(&folders).await? {
+                    return check_lone_index(&folders, &found, false).await.map(|_| Runs::new());
+                }
                 let runs = wanted_in(&folders, found.id, &request, closed_until).await?;
                 if !runs.is_empty() {
                     self.erase_runs(&folders, found.id, &runs).await?;
@@ -122,7 +122,7 @@ impl Archive {
         runs: &Runs,
     ) -> Result<(), ArchiveError> {
         for (run_id, workflow_id) in runs.clone() {
-            folders.note_erased(file.day, &run_id).await?;
+            folders.note_erased_run(file.day, &run_id).await?;
             let remove =
                 Remove { closed_until: i64::MAX, workflow_id, run_id, found_on: Some(file.day), ..Default::default() };
             self.remove_stubs(folders.namespace, remove).await?;
@@ -130,7 +130,7 @@ impl Archive {
         rewrite(folders, file).await
     }
 
-    async fn remove_stubs(&self, namespace: &Namespace, mut page: Remove) -> Result<(), ArchiveError> {
+    pub(crate) async fn remove_stubs(&self, namespace: &Namespace, mut page: Remove) -> Result<(), ArchiveError> {
         loop {
             let op = to_op(&namespace.id, op::Kind::Remove(page.clone()));
             let target = Target::Workflow { namespace_id: &namespace.id, workflow_id: &page.workflow_id };

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use everstep_cluster::Consistency;
 use everstep_reads::requests::ListErased;
-use statemachine::archive::start_of;
+use statemachine::archive::{start_of, Remove};
+use statemachine::tables;
 use tokio::time::Instant;
 
 use crate::folders::Folders;
@@ -16,21 +17,48 @@ pub(crate) struct Erased {
     pub(crate) names: BTreeSet<String>,
     /// Those of `names` that only the shards have.
     pub(crate) unrecorded: Vec<String>,
+    /// Those that only the storage has, as after a restore.
+    unknown: Vec<String>,
     pub(crate) is_pruned: bool,
 }
 
 impl Archive {
     pub(crate) async fn erased(&self, folders: &Folders<'_>, day: u32) -> Result<Erased, ArchiveError> {
-        let mut erased = Erased { names: folders.erased(day).await?, ..Default::default() };
         let mut search = ListErased { namespace_id: folders.namespace.id.clone(), day, ..Default::default() };
-        loop {
+        let mut known = BTreeSet::new();
+        let pruned_until = loop {
             let page =
                 self.router.search(search.clone(), Consistency::Linearizable, Instant::now() + CALL_TIMEOUT).await?;
-            erased.unrecorded.extend(page.run_ids.into_iter().filter(|id| erased.names.insert(id.clone())));
+            known.extend(page.run_ids);
             if page.next.is_empty() {
-                return Ok(Erased { is_pruned: start_of(day) < page.pruned_until, ..erased });
+                break page.pruned_until;
             }
             search.from = page.next;
+        };
+        let stored = folders.erased(day).await?;
+        Ok(Erased {
+            unrecorded: known.difference(&stored).cloned().collect(),
+            unknown: stored.difference(&known).filter(|name| tables::id_bytes(name).is_some()).cloned().collect(),
+            names: stored.into_iter().chain(known).collect(),
+            is_pruned: start_of(day) < pruned_until,
+        })
+    }
+
+    /// Gives the storage and the shards the records that only the other has.
+    pub(crate) async fn complete_records(
+        &self,
+        folders: &Folders<'_>,
+        day: u32,
+        erased: &mut Erased,
+    ) -> Result<(), ArchiveError> {
+        for run_id in std::mem::take(&mut erased.unrecorded) {
+            folders.note_erased_run(day, &run_id).await?;
         }
+        for run_id in std::mem::take(&mut erased.unknown) {
+            // The workflow id is erased, and any shard can keep the record.
+            let record = Remove { workflow_id: run_id.clone(), run_id, found_on: Some(day), ..Default::default() };
+            self.remove_stubs(folders.namespace, record).await?;
+        }
+        Ok(())
     }
 }

@@ -3,7 +3,7 @@
 //! ```text
 //!   archives/ID                                          the marker by which nodes know the storage
 //!   HISTORY-URI/NAMESPACE-ID/day=2026-03-01/NUMBER.runs  runs that closed on that day
-//!   HISTORY-URI/NAMESPACE-ID/day=2026-03-01/erased/RUN   records that a run of that day is erased
+//!   HISTORY-URI/NAMESPACE-ID/day=2026-03-01/erased/RUN   records that a run which began or closed on that day is erased
 //!   HISTORY-URI/NAMESPACE-ID/day=2026-03-01/erased/file-NUMBER   records that a lost file was given up
 //!   VISIBILITY-URI/NAMESPACE-ID/day=2026-03-01/NUMBER.parquet
 //! ```
@@ -16,6 +16,7 @@ use chrono::{DateTime, NaiveDate};
 use everstep_objectstore::Storage;
 use statemachine::archive::{day_of, settings, start_of, FileId, Root};
 use statemachine::state::Namespace;
+use statemachine::tables;
 
 use crate::ArchiveError;
 
@@ -88,6 +89,14 @@ impl<'a> Folders<'a> {
     /// Returns the ids of a day's erased runs.
     pub(crate) async fn erased(&self, day: u32) -> Result<BTreeSet<String>, ArchiveError> {
         Ok(self.storage.list(&self.erased_folder(day)).await?.into_iter().map(|object| object.name).collect())
+    }
+
+    /// A restore can reopen the run, which then closes on another day. So the day of its start has a record too.
+    pub(crate) async fn note_erased_run(&self, day: u32, run_id: &str) -> Result<(), ArchiveError> {
+        for day in BTreeSet::from([day_of(tables::id_time(run_id)), day]) {
+            self.note_erased(day, run_id).await?;
+        }
+        Ok(())
     }
 
     pub(crate) async fn note_erased(&self, day: u32, name: &str) -> Result<(), ArchiveError> {

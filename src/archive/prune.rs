@@ -1,5 +1,6 @@
 //! Deletes an archive's oldest days: first the shards' stubs, so that none names a missing file, and then the objects.
 
+use chrono::TimeDelta;
 use everstep_base::{boxed, clock};
 use statemachine::archive::{day_of, op, start_of, to_op, PruneArchiveRequest, PruneArchiveResponse, Remove};
 use statemachine::state::Namespace;
@@ -31,9 +32,9 @@ impl Archive {
             return Ok(PruneArchiveResponse { cursor: Some(cursor), ..response });
         }
         for folder in stored_days(&folders).await?.range(..request.before_day).flat_map(|day| folders.of_day(*day)) {
-            let mut objects = folders.storage.list(&folder).await?;
-            // The records of erasures go last, because they must outlast every file that may have their runs.
-            objects.sort_by_key(|object| object.name.contains('/'));
+            // The records of erasures stay, because a restore can bring their runs back.
+            let objects = folders.storage.list(&folder).await?.into_iter();
+            let (records, objects): (Vec<_>, Vec<_>) = objects.partition(|object| object.name.contains('/'));
             for object in objects {
                 if response.objects > 0 && Instant::now() >= end {
                     return Ok(PruneArchiveResponse { cursor: Some(cursor), ..response });
@@ -41,7 +42,10 @@ impl Archive {
                 folders.storage.delete(&format!("{folder}/{}", object.name)).await?;
                 response.objects += 1;
             }
-            folders.storage.raw().delete_folder(&folder)?;
+            folders.storage.raw().delete_unfinished(&folder, TimeDelta::zero())?;
+            if records.is_empty() {
+                folders.storage.raw().delete_folder(&folder)?;
+            }
         }
         Ok(response)
     }

@@ -154,7 +154,9 @@ impl Archive {
         drop(system);
         let folders = self.folders(&namespace)?;
         folders.check_marker().await?;
-        let (encoded, file, archived) = gathered.file.encode(&folders).await?;
+        let is_restored =
+            self.router.directory.cluster().is_some_and(|cluster| cluster.restored || cluster.recovered != 0);
+        let (encoded, file, archived) = gathered.file.encode(&folders, is_restored).await?;
         // A former leader must not add a file that an erasure has not waited for.
         self.router.read(Target::Shard(shard), Instant::now() + CALL_TIMEOUT).await?;
         if !self.router.directory.leads(shard) {

@@ -176,12 +176,13 @@ impl Archive {
 }
 
 /// Reports or deletes an index without a file of runs. Returns whether it was deleted.
-async fn check_lone_index(folders: &Folders<'_>, found: &Found, repair: bool) -> Result<bool, ArchiveError> {
+pub(crate) async fn check_lone_index(folders: &Folders<'_>, found: &Found, repair: bool) -> Result<bool, ArchiveError> {
     let index = folders.index(found.id);
     match folders.storage.read_plain(&index).await? {
         None => Ok(false),
         Some(_) if repair => Ok(folders.storage.delete(&index).await.map(|()| true)?),
-        Some(_) => Err(folders.damaged(&index, "it is the index of no file; `--repair` deletes it")),
+        Some(_) => Err(folders
+            .damaged(&index, "it is the index of no file; put that back, or let `verify --repair` delete the index")),
     }
 }
 

@@ -3,7 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use statemachine::archive::{Cursor, File, FileId};
+use everstep_base::clock;
+use statemachine::archive::{day_of, Cursor, File, FileId};
+use statemachine::Reject;
 use tokio::time::Instant;
 
 use crate::erased::Erased;
@@ -54,6 +56,9 @@ impl<'a> Walk<'a> {
         cursor: Cursor,
         first_day: u32,
     ) -> Result<Self, ArchiveError> {
+        if first_day > day_of(clock::now()) {
+            return Err(Reject::invalid_argument("the first day has not begun yet; days count in UTC").into());
+        }
         folders.check_marker().await?;
         let (stored_days, next_day) =
             (stored_days(folders).await?, Some(cursor.last.map_or(u32::MAX, |last| last.day)));
@@ -88,12 +93,8 @@ impl<'a> Walk<'a> {
         Ok(None)
     }
 
-    /// Records in the storage those of the current day's erasures that only the shards know.
     pub(crate) async fn record_erasures(&mut self) -> Result<(), ArchiveError> {
-        for run_id in std::mem::take(&mut self.erased.unrecorded) {
-            self.folders.note_erased(self.cursor.last.unwrap_or_default().day, &run_id).await?;
-        }
-        Ok(())
+        self.archive.complete_records(self.folders, self.cursor.last.unwrap_or_default().day, &mut self.erased).await
     }
 
     /// Returns where the next request goes on, unless the walk is complete.

@@ -283,7 +283,8 @@ impl Client {
             planned.archived.iter().map(|(id, runs)| format!("  {id:?}: {}\n", counted(*runs, "run"))),
         );
         confirm.ask(&format!(
-            "This erases from the archive of {:?}{}, for good, with any runs that a restore has undone:\n{listed}",
+            "This erases from the archive of {:?}{}, for good, with any runs that a restore has undone or an \
+             interrupted erasure has left:\n{listed}",
             self.namespace,
             since.text()
         ))?;
@@ -340,10 +341,12 @@ impl Client {
         self.flush(true).await?;
         let (runs, _) = self.prune_pages(before_day, true).await?;
         let (what, before) = (counted(runs, "archived run"), day_text(before_day));
-        confirm
-            .ask(&format!("This deletes {what} of {:?} that closed before {before}, for good.\n", self.namespace))?;
+        confirm.ask(&format!(
+            "This deletes up to {what} of {:?} that closed before {before}, for good.\n",
+            self.namespace
+        ))?;
         let (_, objects) = self.prune_pages(before_day, false).await.context("some are left; run the command again")?;
-        let text = format!("The archive has nothing from before {before}: deleted {}.\n", counted(objects, "object"));
+        let text = format!("The archive has no run from before {before}: deleted {}.\n", counted(objects, "object"));
         self.output.print(&text, &json!({ "runs": runs, "objects": objects }))
     }
 

@@ -477,7 +477,9 @@ async fn a_run_that_the_archive_has_erased_is_not_uploaded() {
     fs_err::create_dir(&erased).and_then(|()| fs_err::write(erased.join(run_id), "")).expect("as before a restore");
     it.expire().await;
     assert_eq!((refusal(it.history("zqxjv", "").await).0, it.has_text("ZQXJV")), (Code::NotFound, false));
-    assert_eq!(it.problems(false).await, "");
+    assert_eq!([it.problems(false).await, it.problems(true).await], [""; 2]);
+    fs_err::remove_dir_all(&erased).expect("an older copy comes back");
+    assert!(it.problems(false).await.contains("lacks records of erasures"), "the repair has told the shard");
 }
 
 #[tokio::test]
