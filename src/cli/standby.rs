@@ -75,9 +75,9 @@ struct Promote {
     /// are lost with it. A primary that still runs seals itself.
     #[arg(long)]
     force: bool,
-    /// With --force: do not wait for a storage that is slow or silent, for log that the standby cannot apply, or for
-    /// the primary's seal. Writes that the storage has may be lost, and the primary or another standby may write too.
-    #[arg(long, requires = "force")]
+    /// With --force and --fenced: do not wait for a storage that is slow or silent, for log that the standby cannot apply, or for
+    /// the primary's seal. Writes that the storage has may be lost, and another standby may have been promoted.
+    #[arg(long, requires_all = ["force", "fenced"])]
     ignore_storage: bool,
     /// With --force: you have made sure that the primary is stopped, and stays so. Needed if it has no lease.
     #[arg(long, requires = "force")]
@@ -148,7 +148,7 @@ impl Promote {
                 Some(true) if !self.ignore_storage => {
                     "If the primary is silent, the promotion waits 66 seconds for the end of its lease."
                 }
-                _ if !self.fenced && !self.ignore_storage => {
+                _ if !self.fenced => {
                     "No lease is known to stop the primary. If it is silent, the promotion needs --fenced."
                 }
                 _ => {

@@ -33,7 +33,7 @@ pub enum Note {
     PrimaryHasLease,
     /// Another cluster has called this node as its member.
     Called,
-    /// Whether other nodes have joined this single founder.
+    /// How far the cluster of this single founder has grown.
     Grown,
     /// The request id of the `everstep init` that has restored this directory.
     RestoredBy,

@@ -83,7 +83,7 @@ pub(super) async fn promote(
         }
         let is_stopped = has_lease_ended || claimed.is_some() && (!force || claimed == server.primary_seal());
         ensure!(
-            is_stopped || is_hasty || !request.requires_fence,
+            is_stopped || !request.requires_fence,
             "this standby is not promoted, because the primary has no lease and has not sealed itself, so it may still accept \
              writes: make sure that it is stopped, and add --fenced{}",
  claimed.map_or("", |_| ". It was told to seal itself, and will do so when it reaches the storage")
@@ -160,7 +160,7 @@ async fn take_by_force(server: &Arc<Server>, before: &Standby, is_hasty: bool) -
             refuse_known_rival(server).await?;
             ensure!(
                 is_hasty || !known_claims(&server.status().await).any(|known| known.primary_has_lease),
-                "{error:#}. Only the storage can end the primary's lease: try again, or stop the primary and add --ignore-storage"
+                "{error:#}. Only the storage can end the primary's lease: try again, or stop the primary and add --ignore-storage --fenced"
             );
             None
         }

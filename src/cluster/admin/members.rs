@@ -11,6 +11,7 @@ use tokio::time::{sleep, Instant};
 use tonic::Status;
 
 use super::service::{refused, AdminService, REQUEST_TIMEOUT};
+use crate::health::problems::last_writes;
 use crate::membership::{self, Objection, Rows};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -202,11 +203,21 @@ impl AdminService {
 "node {node_id} has not joined this restored cluster, and may still serve the original: start it with an \
                      empty data directory, or restore again with other `peers`")));
             }
+            if status.nodes.iter().any(|node| node.node_id == node_id && node.entries_in_doubt > 0) {
+                return Err(Objection::Always(format!(
+                    "node {node_id} has the only copy of entries in doubt: see docs/repair.md#replaced-entries first"
+                )));
+            }
             let note = membership::removal(rows, status, node_id, replaced_by)?;
             if !ignore_goal {
                 membership::goal_without(rows, status, node_id)?;
             }
-            Ok(note)
+            Ok(last_writes(status, node_id)
+                .into_iter()
+                .chain([note])
+                .filter(|it| !it.is_empty())
+                .collect::<Vec<_>>()
+                .join("; "))
         };
         let note = self.checked(check).await?;
         self.commit(Kind::RemoveNode(RemoveNode { node_id, replaced_by: replaced_by.unwrap_or_default() })).await?;

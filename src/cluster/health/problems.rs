@@ -8,6 +8,7 @@ use statemachine::access::RECOVERED;
 use statemachine::quarantine::describe;
 use statemachine::state::MemberState;
 
+use super::replaced::may_have_forgotten;
 use super::{divergence, liveness, round_trips, survival};
 use crate::{failover, member_state, ReadOnly, SYSTEM_SHARD};
 
@@ -78,7 +79,8 @@ pub fn problems(status: &ClusterStatusResponse) -> Vec<String> {
         }));
         problems.extend(node.replicas.iter().filter_map(|replica| failed_entry(id, replica)));
     }
-    problems.extend(only_copy(status));
+    problems
+        .extend(only_copy(status).or_else(|| status.nodes.iter().find_map(|node| last_writes(status, node.node_id))));
     problems.extend(long_round_trips(status));
     problems.extend(status.nodes.iter().filter(|node| node.up && !liveness::votes_in_time(node)).map(slow_syncs));
     problems.extend(broken_links(status));
@@ -139,6 +141,18 @@ fn only_copy(status: &ClusterStatusResponse) -> Option<String> {
         "node {old} was started from an older image of its disk, so node {down} may have the only copy of some writes: keep \
          its data directory, and see docs/repair.md#a-node-has-diverged"
     ))
+}
+
+/// Warns of a node that went down together with another, which has returned with an unchecked disk.
+pub(crate) fn last_writes(status: &ClusterStatusResponse, down: u64) -> Option<String> {
+    status.nodes.iter().find(|node| node.node_id == down && !liveness::responds(node))?;
+    let uptimes = || status.nodes.iter().flat_map(|node| &node.uptime);
+    let last = *uptimes().filter_map(|uptime| uptime.seen.get(&down)).max()?;
+    let mut starts = uptimes().flat_map(|uptime| &uptime.unchecked_starts);
+    let other = starts
+        .find(|start| start.node_id != down && start.until > last && may_have_forgotten(start, &(last..=last)))?
+        .node_id;
+    Some(format!("if the disk of node {other} was set back, node {down} may have the only copy of some writes: keep its data directory"))
 }
 
 fn threats_to_writes(node: &NodeStatus, nodes: usize) -> Vec<String> {

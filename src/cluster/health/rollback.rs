@@ -85,8 +85,11 @@ fn forgotten(node: u64, uptime: &Uptime, witness: &Uptime) -> Option<Downtime> {
 /// Returns whether another node's answer shows or allows a rollback whose effect on this node's logs is still open.
 pub(crate) fn casts_doubt(own: &Uptime, node: u64, its: &Uptime) -> bool {
     let is_news = |(node, start)| own.rollbacks.get(node) < Some(start);
-    let is_near_the_end =
-        |start| !own.unchecked_starts.contains(start) && may_have_forgotten(start, &(own.written..=own.written));
+    let ends = || own.downtimes.iter().map(|down| down.from).chain([own.written]);
+    let is_near_the_end = |start: &UncheckedStart| {
+        let is_own = own.downtimes.iter().any(|down| down.until == start.until);
+        !is_own && ends().any(|end| may_have_forgotten(start, &(end..=end)))
+    };
     own.doubts_log
         || its.unchecked_starts.iter().any(is_near_the_end)
         || forgotten(node, its, own).is_some()
@@ -135,7 +138,7 @@ impl Server {
         }
         own.rollbacks.insert(node, start);
         // A node that has just joined has nothing to do with it.
-        if own.written > 0 {
+        if own.downtimes.len() > 1 || !own.seen.is_empty() {
             own.doubts_log = true;
             self.groups.keep_unconfirmed_entries();
             self.uptimes.has_news.notify_one();

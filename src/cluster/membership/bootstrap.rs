@@ -101,6 +101,10 @@ pub async fn bootstrap(server: &Arc<Server>, plan: &Bootstrap) -> Result<(), Boo
         let joined = ask_to_join(server, plan, &plan.join).await?;
         origin::store(server, plan, joined).await?;
     }
+    // A new node records its start before it can acknowledge anything.
+    if !server.groups.has_data(SYSTEM_SHARD) {
+        server.write_uptime().await;
+    }
     let system = server.start_shard(SYSTEM_SHARD).await?;
     server.write_note(Note::Started, String::new()).await?;
     server.directory.row_versions.cluster_changed();

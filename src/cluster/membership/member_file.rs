@@ -2,6 +2,9 @@
 //!
 //! Its configuration names no other node, so with an empty directory it looks like a new installation. While its cluster
 //! has other members, it therefore keeps a file outside that directory. So does a recovered node, whose former cluster may run.
+//!
+//! An older image of the directory could lead the shards that had no other voter then. So the file and a note in the directory both
+//! count the steps of growth: the first join, and each shard that has gained voters.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
@@ -23,9 +26,11 @@ const RECOVERED: &str = "This node was recovered from a cluster with other membe
 /// Fails if the node has the file, and its data is gone or older. With `join` or `peers`, an empty directory asks the others.
 pub(super) fn check(server: &Server, path: &Path) -> Result<(), BootstrapError> {
     let Some(text) = identity::read_marker(path)? else { return Ok(()) };
-    let has_grown = Note::Grown.read(server.data_dir())?.is_some_and(|text| text == "true");
+    let steps = noted_steps(server)?;
     let is_whole = match describe(server) {
-        Some(own) => has_grown || own != text,
+        Some(own) => {
+            text.strip_prefix(&own).is_none_or(|of_file| of_file.parse().is_ok_and(|of_file| steps >= of_file))
+        }
         None => !server.metadata.names_no_member,
     };
     if is_whole || simulation::omits(Safeguard::FoundersRecord) {
@@ -38,18 +43,27 @@ pub(super) fn check(server: &Server, path: &Path) -> Result<(), BootstrapError> 
     )))
 }
 
-/// Returns the file's text. It differs for a restored or recovered cluster, and for the directory of a new member.
+fn noted_steps(server: &Server) -> Result<usize, StoreError> {
+    Ok(Note::Grown.read(server.data_dir())?.and_then(|text| text.parse().ok()).unwrap_or_default())
+}
+
+/// Returns the file's text before its number. It differs for a restored or recovered cluster, and for the directory of a new member.
 fn describe(server: &Server) -> Option<String> {
     let (uuid, incarnation) = (server.directory.uuid()?, hex::encode(&server.metadata.incarnation));
-    Some(format!("The data directory {incarnation} belongs to the cluster {uuid}, which has other members."))
+    Some(format!("The data directory {incarnation} belongs to the cluster {uuid}, which has other members. Step "))
 }
 
 /// Runs until dropped.
 pub(super) async fn keep(server: Arc<Server>, path: PathBuf) {
     // After a crash the rows may be older than the file, so only a node that has seen the others leave deletes it.
     let (mut changed, mut recorded) = (server.directory.row_versions.watch_cluster(), None);
+    let mut steps = noted_steps(&server).unwrap_or_default();
     loop {
-        let grown = describe(&server).filter(|_| server.directory.rows().nodes.len() > 1);
+        let rows = server.directory.rows();
+        let shared =
+            rows.placements.values().filter(|place| rows.is_settled(place.shard) && place.voters.len() > 1).count();
+        steps = if rows.nodes.len() > 1 || recorded.is_none() { steps.max(1 + shared) } else { 0 };
+        let grown = describe(&server).filter(|_| rows.nodes.len() > 1).map(|text| format!("{text}{steps}"));
         let is_recovered = server.directory.cluster().is_some_and(|cluster| cluster.recovered != 0);
         let wanted = grown.or_else(|| is_recovered.then(|| RECOVERED.into()));
         if wanted == recorded {
@@ -58,7 +72,7 @@ pub(super) async fn keep(server: Arc<Server>, path: PathBuf) {
             continue;
         }
         let (data_dir, path, text) = (server.data_dir().to_owned(), path.clone(), wanted.clone());
-        if let Ok(Err(error)) = blocking::spawn(move || record(&data_dir, &path, text)).await {
+        if let Ok(Err(error)) = blocking::spawn(move || record(&data_dir, &path, text, steps)).await {
             if !server.lacks_member_file.swap(true, Ordering::Relaxed) {
                 tracing::warn!(%error, "cannot write the member file: add `join` to the configuration, or see --member-file");
             }
@@ -69,12 +83,12 @@ pub(super) async fn keep(server: Arc<Server>, path: PathBuf) {
     }
 }
 
-/// Writes or deletes the file. It never says that the cluster has grown without the note saying so too.
-fn record(data_dir: &Path, path: &Path, text: Option<String>) -> Result<(), StoreError> {
+/// Writes or deletes the file. It never has more steps than the note.
+fn record(data_dir: &Path, path: &Path, text: Option<String>, steps: usize) -> Result<(), StoreError> {
     if text.as_ref().is_none_or(|text| text == RECOVERED) {
         identity::set_marker(path, text.as_deref())?;
-        return Note::Grown.write(data_dir, "false");
+        return Note::Grown.write(data_dir, "0");
     }
-    Note::Grown.write(data_dir, "true")?;
+    Note::Grown.write(data_dir, &steps.to_string())?;
     identity::set_marker(path, text.as_deref())
 }

@@ -1,7 +1,10 @@
 //! Changing majorities of the nodes run, and between two of them one node's disk forgets.
 
+use std::time::Duration;
+
 use everstep_storage::truncated;
-use tokio::time::sleep;
+use futures::future::join_all;
+use tokio::time::{sleep, timeout};
 
 use crate::faults::Fault;
 use crate::load::{self, Load};
@@ -60,6 +63,14 @@ pub async fn emptied_first_node() {
     bring_up(&site).await;
     machines::copy_at_rest(&data_dir(1), &image);
     site.nodes.extend([2, 3]);
+    if percent(50) {
+        world::count("images of the first join");
+        machines::order(2, machines::Order::Start(site.config(2).into())).await;
+        while !machines::member_file(1).exists() {
+            sleep(Duration::from_millis(1)).await;
+        }
+        machines::copy_at_rest(&data_dir(1), &image);
+    }
     bring_up(&site).await;
     let load = Load::start(&site.nodes, 300);
     let are_all_down = percent(50);
@@ -238,14 +249,17 @@ async fn entries_in_doubt(node: u64) -> u64 {
 pub async fn killed_with_whole_disks() {
     let site = Site::new(1..=3, None);
     bring_up(&site).await;
-    let load = Load::start(&site.nodes, 0);
     seconds(10).await;
-    load.pause.set(20);
-    seconds(1).await;
     let leader = checks::shards(&site).await[1].leader;
     let others = [leader % 3 + 1, (leader + 1) % 3 + 1];
-    faults::inject([others[0], others[1], leader].map(Fault::Killed)).await;
-    load.pause.set(0);
+    let start_many = async |round: &str| {
+        let start = async |number| load::start_order(client(leader), &format!("{round}-{number}"), "nobody").await;
+        timeout(Duration::from_millis(300), join_all((0..20).map(start))).await.ok();
+    };
+    start_many("kept").await;
+    faults::inject(others.map(Fault::Killed)).await;
+    start_many("replaced").await;
+    faults::inject([Fault::Killed(leader)]).await;
     faults::heal();
     for nodes in [&others[..], &[leader]] {
         for node in nodes {
@@ -255,5 +269,5 @@ pub async fn killed_with_whole_disks() {
     }
     truncated::files(&data_dir(leader)).iter().flatten().for_each(|_| world::count("truncations"));
     require(entries_in_doubt(leader).await == 0, "truth", || "an alarm, although no disk can have forgotten".into());
-    checks::safety(&site, &load).await;
+    checks::replicas_are_equal(&site.nodes).await;
 }
