@@ -63,3 +63,16 @@ pub fn timed_out(history: &[HistoryEvent], moved: usize) -> impl Iterator<Item =
 pub fn has_timed_out_since(events: &[HistoryEvent], time: i64) -> bool {
     events.iter().any(|event| event.event_type() == EventType::ActivityTaskTimedOut && time_of(event.event_time) > time)
 }
+
+/// Returns whether an event ends an activity so that the time of its last heartbeat or failure is no longer known.
+pub fn hides_last_use(event: &HistoryEvent) -> bool {
+    let Some(Attributes::ActivityTaskTimedOutEventAttributes(end)) = &event.attributes else { return false };
+    std::iter::successors(end.failure.as_ref(), |failure| failure.cause.as_deref()).any(|failure| {
+        match &failure.failure_info {
+            Some(FailureInfo::TimeoutFailureInfo(info)) => {
+                info.last_heartbeat_details.is_some() || info.timeout_type() == TimeoutType::ScheduleToClose
+            }
+            _ => true,
+        }
+    })
+}

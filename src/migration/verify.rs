@@ -33,6 +33,13 @@ use crate::settings::Names;
 const OWED_CALLBACK: &str = "only the source delivers its callback, which has not arrived yet";
 const LOST_IN_PAUSE: &str = "has timed out at the source during the pause";
 const LOST_RESULT: &str = "was running at the hand-over, and has timed out at the target; it may have done its work";
+const AWAITS_RESULT: &str = "an attempt that began at the source is still running, and may report there: keep the source's namespace, and verify again once it has ended";
+const RECENT_TIMEOUT: &str =
+    "a timeout has passed at the source shortly before the hand-over, perhaps for lack of workers";
+const UNKNOWN_USE: &str =
+    "an activity has timed out at the source since the hand-over, so a late heartbeat or failure there no longer shows";
+/// For so long before the last `finish`, workers may have been stopped for the move.
+const PAUSE_MAX: i64 = 15 * statemachine::time::MINUTE;
 
 /// How far the migration has come.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -48,8 +55,8 @@ enum Phase {
 
 enum Verdict {
     Equal,
-    /// Equal so far. An attempt that began at the source is still running.
-    AwaitsResult,
+    /// Equal, as far as can be told.
+    Noted(&'static str),
     /// The run was not meant to be moved, or no longer exists.
     Skipped,
     Differs(String),
@@ -61,7 +68,7 @@ pub async fn all(migration: &Arc<Migration>) -> anyhow::Result<Report> {
     let query =
         if phase == Phase::CopyingClosed { "ExecutionStatus != 'Running' AND ExecutionStatus != 'Paused'" } else { "" };
     let progress = Progress::new("compared", source.count_runs(query).await?);
-    let mut pass = Pass { migration, phase, progress, open: HashSet::new(), met: Met::default(), awaits_result: false };
+    let mut pass = Pass { migration, phase, progress, open: HashSet::new(), met: Met::default() };
     report.count("equal_runs", 0);
     pass.compare(runs::listed(source, query).map_ok(|info| runs::execution(&info)), &mut report).await?;
     if !source.is_everstep() {
@@ -78,9 +85,7 @@ pub async fn all(migration: &Arc<Migration>) -> anyhow::Result<Report> {
     }
     compare_the_rest(migration, phase, &mut report).await?;
     if target.is_everstep() {
-        if compare_standalone(migration, phase, &mut report).await? || pass.awaits_result {
-            report.note("activities that began at the source are still running, and may report there: keep its namespace, and verify again once they have ended");
-        }
+        compare_standalone(migration, phase, &mut report).await?;
         check_owner(migration, phase, &mut report).await?;
     } else if phase != Phase::CopyingClosed {
         standalone::report_unmoved(source, &mut report).await?;
@@ -139,7 +144,6 @@ struct Pass<'p> {
     /// The ids of the compared runs that are open on either side.
     open: HashSet<String>,
     met: Met,
-    awaits_result: bool,
 }
 
 impl Pass<'_> {
@@ -162,10 +166,12 @@ impl Pass<'_> {
             self.progress.advance();
             self.open.extend(met.is_open.then(|| run.run_id.clone()));
             self.met.references.merge(&run, met.references);
-            self.awaits_result |= matches!(verdict, Verdict::AwaitsResult);
+            if let Verdict::Noted(what) = verdict {
+                report.note(Problem::of_run(&run, what).to_string());
+            }
             self.met.names.merge(met.names);
             match verdict {
-                Verdict::Equal | Verdict::AwaitsResult => report.count("equal_runs", 1),
+                Verdict::Equal | Verdict::Noted(_) => report.count("equal_runs", 1),
                 Verdict::Skipped => report.count("skipped_runs", 1),
                 Verdict::Differs(how) => report.problem_once(Problem::of_run(&run, how)),
             }
@@ -287,14 +293,13 @@ async fn compare_run(
     if is_handed_over && owes_callback && (original.is_open() || later.is_empty()) {
         return Ok(Verdict::Differs(OWED_CALLBACK.into()));
     }
-    if awaits_result(migration, phase, &copy) {
-        return Ok(Verdict::AwaitsResult);
-    }
+    let equal = remark(migration, phase, &copy, history.split_at(moved.min(history.len())))
+        .map_or(Verdict::Equal, Verdict::Noted);
     let is_at_rest = !is_handed_over || (!original.is_open() && later.is_empty());
     Ok(is_at_rest
         .then(|| difference(&original, &copy, migration.target.is_everstep()))
         .flatten()
-        .map_or(Verdict::Equal, |what| Verdict::Differs(format!("its {what} differs"))))
+        .map_or(equal, |what| Verdict::Differs(format!("its {what} differs"))))
 }
 
 /// Compares the events that were moved.
@@ -337,16 +342,24 @@ fn lost_activity(
     }
 }
 
-/// Returns whether an attempt that began at the source is still running at the target.
-fn awaits_result(migration: &Migration, phase: Phase, copy: &Described) -> bool {
-    let mut running = copy
-        .rest
-        .pending_activities
-        .iter()
-        .filter(|it| !matches!(it.state(), PendingActivityState::Scheduled | PendingActivityState::Paused));
-    matches!(phase, Phase::Finished(_))
-        && copy.is_open()
-        && running.any(|it| !is_late(migration, phase, time_of(it.last_started_time)))
+/// Returns what an operator should know of an equal run, given the source's events that were moved and its later ones.
+fn remark(
+    migration: &Migration,
+    phase: Phase,
+    copy: &Described,
+    (moved, later): (&[HistoryEvent], &[HistoryEvent]),
+) -> Option<&'static str> {
+    let Phase::Finished(cut) = phase else { return None };
+    let awaits_result = copy.rest.pending_activities.iter().any(|it| {
+        let waits = matches!(it.state(), PendingActivityState::Scheduled | PendingActivityState::Paused);
+        copy.is_open() && !waits && !is_late(migration, phase, time_of(it.last_started_time))
+    });
+    let has_timed_out = moved.iter().filter(|event| time_of(event.event_time) > cut - PAUSE_MAX).any(|event| {
+        matches!(event.event_type(), EventType::ActivityTaskTimedOut | EventType::WorkflowExecutionTimedOut)
+    });
+    let is_unknown = !migration.source.is_everstep() && later.iter().any(attempts::hides_last_use);
+    let remarks = [(awaits_result, AWAITS_RESULT), (has_timed_out, RECENT_TIMEOUT), (is_unknown, UNKNOWN_USE)];
+    remarks.into_iter().find_map(|(holds, remark)| holds.then_some(remark))
 }
 
 fn has_expired(migration: &Migration, close_time: i64) -> bool {
@@ -354,9 +367,7 @@ fn has_expired(migration: &Migration, close_time: i64) -> bool {
     close_time != 0 && close_time.saturating_add(nanos_or_zero(retention.as_ref())) <= now()
 }
 
-/// Returns whether one of them awaits a result.
-async fn compare_standalone(migration: &Migration, phase: Phase, report: &mut Report) -> anyhow::Result<bool> {
-    let mut awaits_result = false;
+async fn compare_standalone(migration: &Migration, phase: Phase, report: &mut Report) -> anyhow::Result<()> {
     standalone::note_hidden(&migration.source, report).await?;
     for kind in standalone::KINDS {
         let verdicts = standalone::listed(&migration.source, kind, "").map_ok(|(named, _)| async move {
@@ -367,15 +378,17 @@ async fn compare_standalone(migration: &Migration, phase: Phase, report: &mut Re
         });
         let mut verdicts = std::pin::pin!(verdicts.try_buffer_unordered(standalone::CONCURRENCY));
         while let Some((verdict, named)) = verdicts.try_next().await? {
-            awaits_result |= matches!(verdict, Verdict::AwaitsResult);
+            if let Verdict::Noted(what) = verdict {
+                report.note(standalone::problem(&named, what).to_string());
+            }
             match verdict {
-                Verdict::Equal | Verdict::AwaitsResult => report.count(standalone::names(kind).1, 1),
+                Verdict::Equal | Verdict::Noted(_) => report.count(standalone::names(kind).1, 1),
                 Verdict::Skipped => {}
                 Verdict::Differs(how) => report.problem(standalone::problem(&named, how)),
             }
         }
     }
-    Ok(awaits_result)
+    Ok(())
 }
 
 async fn compare_one_standalone(migration: &Migration, phase: Phase, named: &StandaloneRef) -> Result<Verdict, Failed> {
@@ -394,10 +407,10 @@ async fn compare_one_standalone(migration: &Migration, phase: Phase, named: &Sta
     let owes_callback = callbacks::of_standalone(&original).iter().any(|row| callbacks::is_due(row.state()));
     Ok(match phase {
         Phase::Finished(_) if is_equal && owes_callback => Verdict::Differs(OWED_CALLBACK.into()),
-        _ if is_equal => fate(migration, phase, &copy, close_time),
         Phase::Finished(cut) if is_used_late(cut) => {
             Verdict::Differs("it was used at the source after the hand-over".into())
         }
+        _ if is_equal => fate(migration, phase, &copy, close_time),
         Phase::Finished(cut) if close_time == 0 || close_time > cut => fate(migration, phase, &copy, close_time),
         _ => Verdict::Differs("it differs".into()),
     })
@@ -414,7 +427,9 @@ fn fate(migration: &Migration, phase: Phase, copy: &Standalone, closed_at_source
     } else if has_timed_out && began_at_source(row.last_started_time) {
         Verdict::Differs(format!("it {LOST_RESULT}"))
     } else if row.close_time == 0 && began_at_source(attempt.started_time) {
-        Verdict::AwaitsResult
+        Verdict::Noted(AWAITS_RESULT)
+    } else if row.status() == ActivityExecutionStatus::TimedOut && (cut - PAUSE_MAX..=cut).contains(&row.close_time) {
+        Verdict::Noted(RECENT_TIMEOUT)
     } else {
         Verdict::Equal
     }
