@@ -49,6 +49,7 @@ impl Archive {
         let closed_until = cursor.closed_until;
         let _maintaining = self.maintaining.lock().await;
         let mut walk = Walk::new(self, &folders, cursor, request.first_day).await?;
+        walk.repairs = true;
         let mut response = EraseFromArchiveResponse::default();
         if request.cursor.is_none() {
             // This also records the runs whose files are lost, and may come back.
@@ -63,7 +64,6 @@ impl Archive {
             response.problems = delete_unfinished(&folders, request.first_day).await?;
         }
         while let Some(found) = walk.next().await? {
-            walk.record_erasures().await?;
             if found.is_given_up && found.bytes.is_none() {
                 response.given_up.push(folders.path(&folders.runs(found.id)));
                 continue;

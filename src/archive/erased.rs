@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use everstep_cluster::Consistency;
 use everstep_reads::requests::ListErased;
-use statemachine::archive::{start_of, Remove};
+use statemachine::archive::{day_of, start_of, Remove, Settled};
 use statemachine::tables;
 use tokio::time::Instant;
 
@@ -42,6 +42,25 @@ impl Archive {
             names: stored.into_iter().chain(known).collect(),
             is_pruned: start_of(day) < pruned_until,
         })
+    }
+
+    /// Returns at least those of a new file's runs that were erased, and that a restore has brought back.
+    pub(crate) async fn erased_among(
+        &self,
+        folders: &Folders<'_>,
+        runs: &[Settled],
+    ) -> Result<BTreeSet<String>, ArchiveError> {
+        let day = runs.iter().find_map(|run| run.stub.as_ref()).map_or(0, |stub| day_of(stub.close_time));
+        if self.router.directory.cluster().is_none_or(|cluster| !cluster.restored && cluster.recovered == 0) {
+            return folders.erased(day).await;
+        }
+        let starts =
+            runs.iter().filter_map(|run| Some(day_of(tables::id_time(&tables::id_text(run.run.first_chunk()?)))));
+        let (days, mut erased) = (BTreeSet::from_iter(starts.chain([day])), BTreeSet::new());
+        for day in days {
+            erased.extend(self.erased(folders, day).await?.names);
+        }
+        Ok(erased)
     }
 
     /// Gives the storage and the shards the records that only the other has.

@@ -37,28 +37,19 @@ impl NewFile {
         self.records.extend_from_slice(record);
     }
 
-    /// Returns the file's objects, its row, and its runs with their stubs. Runs that the archive has erased, and that a restore
-    /// has brought back, are erased in it from the start.
-    pub(crate) async fn encode(
+    /// Returns the file's objects, its row, and its runs with their stubs. The runs in `erased` are erased in it from the start.
+    pub(crate) fn encode(
         self,
         folders: &Folders<'_>,
-        is_restored: bool,
+        erased: &BTreeSet<String>,
     ) -> Result<(Encoded, File, Vec<Settled>), ArchiveError> {
         let Self { entries, mut records, mut runs } = self;
         let times = || runs.iter().filter_map(|run| Some(run.stub.as_ref()?.close_time));
         let (first_close_time, last_close_time) = times().min().zip(times().max()).unwrap_or_default();
         let id = FileId { day: day_of(first_close_time), number: rand::random() };
-        let starts = runs.iter().filter_map(|run| Some(tables::id_time(&tables::id_text(run.run.first_chunk()?))));
-        let (mut days, mut erased) = (BTreeSet::from([id.day]), BTreeSet::new());
-        if is_restored {
-            days.extend(starts.map(day_of));
-        }
-        for day in days {
-            erased.extend(folders.erased(day).await?);
-        }
         let mut head = Head { contents: Contents { entries, ..Default::default() }, bytes: 0 };
         let encoded = blocking::in_place(|| {
-            head.erase(&mut records, &erased);
+            head.erase(&mut records, erased);
             head.encode(folders, id, &records)
         })?;
         for stub in runs.iter_mut().filter_map(|run| run.stub.as_mut()) {

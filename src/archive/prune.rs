@@ -31,7 +31,11 @@ impl Archive {
         if self.sweep(page, &mut cursor, end).await?.is_none() {
             return Ok(PruneArchiveResponse { cursor: Some(cursor), ..response });
         }
-        for folder in stored_days(&folders).await?.range(..request.before_day).flat_map(|day| folders.of_day(*day)) {
+        let days = stored_days(&folders).await?;
+        for (day, folder) in
+            days.range(..request.before_day).flat_map(|day| std::iter::repeat(*day).zip(folders.of_day(*day)))
+        {
+            self.complete_records(&folders, day, &mut self.erased(&folders, day).await?).await?;
             // The records of erasures stay, because a restore can bring their runs back.
             let objects = folders.storage.list(&folder).await?.into_iter();
             let (records, objects): (Vec<_>, Vec<_>) = objects.partition(|object| object.name.contains('/'));

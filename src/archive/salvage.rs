@@ -72,7 +72,8 @@ impl Archive {
 
     /// Writes a new file, and moves its runs' stubs to it.
     pub(crate) async fn save_records(&self, folders: &Folders<'_>, found: NewFile) -> Result<(), ArchiveError> {
-        let (encoded, file, runs) = found.encode(folders, false).await?;
+        let erased = self.erased_among(folders, &found.runs).await?;
+        let (encoded, file, runs) = found.encode(folders, &erased)?;
         new_file::write(folders, file.id.unwrap_or_default(), encoded).await?;
         // After a split, the runs belong to several shards.
         for runs in runs.chunks(PAGE_RUNS) {

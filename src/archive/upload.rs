@@ -154,9 +154,8 @@ impl Archive {
         drop(system);
         let folders = self.folders(&namespace)?;
         folders.check_marker().await?;
-        let is_restored =
-            self.router.directory.cluster().is_some_and(|cluster| cluster.restored || cluster.recovered != 0);
-        let (encoded, file, archived) = gathered.file.encode(&folders, is_restored).await?;
+        let erased = self.erased_among(&folders, &gathered.file.runs).await?;
+        let (encoded, file, archived) = gathered.file.encode(&folders, &erased)?;
         // A former leader must not add a file that an erasure has not waited for.
         self.router.read(Target::Shard(shard), Instant::now() + CALL_TIMEOUT).await?;
         if !self.router.directory.leads(shard) {

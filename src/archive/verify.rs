@@ -89,11 +89,10 @@ impl Archive {
         let (mode, mut cursor) = (Mode::of(&request), request.cursor.unwrap_or_default());
         let (mut lost, mut paused_at) = (std::mem::take(&mut cursor.lost), None);
         let mut walk = Walk::new(self, folders, cursor, request.first_day).await?;
+        walk.repairs = mode == Mode::Repair;
         while let Some(found) = walk.next().await? {
             let path = folders.path(&folders.runs(found.id));
-            if mode == Mode::Repair {
-                walk.record_erasures().await?;
-            } else if mode == Mode::Check && !std::mem::take(&mut walk.erased.unrecorded).is_empty() {
+            if mode == Mode::Check && !std::mem::take(&mut walk.erased.unrecorded).is_empty() {
                 let records = folders.path(&folders.erased_folder(found.id.day));
                 response.problems.push(format!("{records} lacks records of erasures; `--repair` mends that"));
             }

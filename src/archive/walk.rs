@@ -43,6 +43,8 @@ pub(crate) struct Walk<'a> {
     files: BTreeMap<u64, Found>,
     is_cut: bool,
     has_begun: bool,
+    /// Whether the walk completes the records of erasures, on days without files too.
+    pub(crate) repairs: bool,
     /// Of the current day.
     pub(crate) erased: Erased,
     /// Parquet files that are no indexes, but that a query over the archive would read.
@@ -74,6 +76,7 @@ impl<'a> Walk<'a> {
             files,
             is_cut,
             has_begun,
+            repairs: false,
             erased,
             strays,
         })
@@ -91,10 +94,6 @@ impl<'a> Walk<'a> {
             }
         }
         Ok(None)
-    }
-
-    pub(crate) async fn record_erasures(&mut self) -> Result<(), ArchiveError> {
-        self.archive.complete_records(self.folders, self.cursor.last.unwrap_or_default().day, &mut self.erased).await
     }
 
     /// Returns where the next request goes on, unless the walk is complete.
@@ -115,6 +114,9 @@ impl<'a> Walk<'a> {
             self.file(day, number).row = Some(row);
         }
         self.erased = self.archive.erased(self.folders, day).await?;
+        if self.repairs {
+            self.archive.complete_records(self.folders, day, &mut self.erased).await?;
+        }
         let resumed = self.cursor.last.filter(|last| last.day == day);
         for folder in self.folders.of_day(day) {
             for object in self.folders.storage.list(&folder).await? {
