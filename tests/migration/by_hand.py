@@ -28,9 +28,9 @@ async def run_task(client, queue, *commands, identity="me"):
     return task
 
 
-async def take_activity(client, queue):
+async def take_activity(client, queue, timeout=POLL_TIMEOUT):
     poll = PollActivityTaskQueueRequest(namespace=client.namespace, task_queue=TaskQueue(name=queue), identity="me")
-    return await client.workflow_service.poll_activity_task_queue(poll, timeout=POLL_TIMEOUT)
+    return await client.workflow_service.poll_activity_task_queue(poll, timeout=timeout)
 
 
 def command(kind, **attributes):
