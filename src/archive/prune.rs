@@ -2,11 +2,12 @@
 
 use chrono::TimeDelta;
 use everstep_base::{boxed, clock};
-use statemachine::archive::{day_of, op, start_of, to_op, PruneArchiveRequest, PruneArchiveResponse, Remove};
+use statemachine::archive::{day_of, op, start_of, to_op, FileId, PruneArchiveRequest, PruneArchiveResponse, Remove};
 use statemachine::state::Namespace;
 use statemachine::Reject;
 use tokio::time::Instant;
 
+use crate::folders::Folders;
 use crate::walk::stored_days;
 use crate::{Archive, ArchiveError, STEP_TIME};
 
@@ -31,24 +32,14 @@ impl Archive {
         if self.sweep(page, &mut cursor, end).await?.is_none() {
             return Ok(PruneArchiveResponse { cursor: Some(cursor), ..response });
         }
-        let days = stored_days(&folders).await?;
-        for (day, folder) in
-            days.range(..request.before_day).flat_map(|day| std::iter::repeat(*day).zip(folders.of_day(*day)))
-        {
+        let days = cursor.last.map_or(0, |last| last.day)..request.before_day;
+        for day in stored_days(&folders).await?.into_iter().filter(|day| days.contains(day)) {
+            cursor.last = Some(FileId { day, number: 0 });
             self.complete_records(&folders, day, &mut self.erased(&folders, day).await?).await?;
-            // The records of erasures stay, because a restore can bring their runs back.
-            let objects = folders.storage.list(&folder).await?.into_iter();
-            let (records, objects): (Vec<_>, Vec<_>) = objects.partition(|object| object.name.contains('/'));
-            for object in objects {
-                if response.objects > 0 && Instant::now() >= end {
+            for folder in folders.of_day(day) {
+                if !empty(&folders, &folder, end, &mut response.objects).await? {
                     return Ok(PruneArchiveResponse { cursor: Some(cursor), ..response });
                 }
-                folders.storage.delete(&format!("{folder}/{}", object.name)).await?;
-                response.objects += 1;
-            }
-            folders.storage.raw().delete_unfinished(&folder, TimeDelta::zero())?;
-            if records.is_empty() {
-                folders.storage.raw().delete_folder(&folder)?;
             }
         }
         Ok(response)
@@ -72,4 +63,23 @@ impl Archive {
         }
         Ok(response)
     }
+}
+
+/// Deletes a folder's files, and counts them. Returns false if the time has ended first.
+async fn empty(folders: &Folders<'_>, folder: &str, end: Instant, deleted: &mut u64) -> Result<bool, ArchiveError> {
+    // The records of erasures stay, because a restore can bring their runs back.
+    let objects = folders.storage.list(folder).await?.into_iter();
+    let (records, files): (Vec<_>, Vec<_>) = objects.partition(|object| object.name.contains('/'));
+    for file in files {
+        if *deleted > 0 && Instant::now() >= end {
+            return Ok(false);
+        }
+        folders.storage.delete(&format!("{folder}/{}", file.name)).await?;
+        *deleted += 1;
+    }
+    folders.storage.raw().delete_unfinished(folder, TimeDelta::zero())?;
+    if records.is_empty() {
+        folders.storage.raw().delete_folder(folder)?;
+    }
+    Ok(true)
 }
