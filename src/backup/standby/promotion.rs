@@ -86,7 +86,7 @@ pub(super) async fn promote(
             is_stopped || !request.requires_fence,
             "this standby is not promoted, because the primary has no lease and has not sealed itself, so it may still accept \
              writes: make sure that it is stopped, and add --fenced{}",
- claimed.map_or("", |_| ". It was told to seal itself, and will do so when it reaches the storage")
+            claimed.map_or("", |_| ". It was told to seal itself, and will do so when it reaches the storage")
         );
         cut(server, Cut { force, is_fenced: claimed.is_some(), may_lack_entries: force }).await?;
     }

@@ -212,12 +212,8 @@ impl AdminService {
             if !ignore_goal {
                 membership::goal_without(rows, status, node_id)?;
             }
-            Ok(last_writes(status, node_id)
-                .into_iter()
-                .chain([note])
-                .filter(|it| !it.is_empty())
-                .collect::<Vec<_>>()
-                .join("; "))
+            let notes = last_writes(status, node_id).into_iter().chain([note]).filter(|note| !note.is_empty());
+            Ok(Vec::from_iter(notes).join("; "))
         };
         let note = self.checked(check).await?;
         self.commit(Kind::RemoveNode(RemoveNode { node_id, replaced_by: replaced_by.unwrap_or_default() })).await?;
