@@ -28,10 +28,6 @@ pub(super) fn check(server: &Server, path: &Path) -> Result<(), BootstrapError> 
     let Some(text) = identity::read_marker(path)? else { return Ok(()) };
     let steps = noted_steps(server)?;
     let is_whole = match describe(server) {
-        Some(_) if text == RECOVERED => {
-            server.directory.rows().nodes.len() > 1
-                || server.directory.cluster().is_some_and(|it| it.recovered != 0 || it.restored)
-        }
         Some(own) => {
             text.strip_prefix(&own).is_none_or(|of_file| of_file.parse().is_ok_and(|of_file| steps >= of_file))
         }

@@ -64,6 +64,11 @@ fn an_emptied_first_node_founds_no_second_cluster() {
 }
 
 #[test]
+fn a_recovered_first_node_restarts() {
+    passes(&["56"], "recoveries");
+}
+
+#[test]
 fn nodes_that_a_recovery_gives_up_do_not_write() {
     passes(&["49"], "recoveries");
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use everstep_cluster::Recovery;
 use everstep_storage::truncated;
 use futures::future::join_all;
 use tokio::time::{sleep, timeout};
@@ -94,6 +95,24 @@ pub async fn emptied_first_node() {
     operator::replace(&mut site, 1).await;
     bring_up(&site).await;
     checks::safety(&site, &load).await;
+}
+
+/// The node from which a cluster has grown is recovered alone. Its member file must not keep it from restarting.
+pub async fn recovered_first_node() {
+    let mut site = Site::new(1..=1, None);
+    bring_up(&site).await;
+    site.nodes.extend([2, 3]);
+    bring_up(&site).await;
+    faults::inject([1, 2, 3].map(faults::crash)).await;
+    site.nodes.truncate(1);
+    let recovery = Recovery::open(&data_dir(1), 1, &site.config(1).cluster_id).expect("it is stopped");
+    recovery.plan(Vec::new()).and_then(|plan| recovery.run(plan)).expect("it has all shards");
+    world::count("recoveries");
+    for _ in 0..3 {
+        faults::heal();
+        bring_up(&site).await;
+        faults::inject([faults::crash(1)]).await;
+    }
 }
 
 /// One disk returns to an older image, which Raft cannot survive. The nodes that go on must be equal, and writes may be
