@@ -168,7 +168,16 @@ enum Step<R: Remote> {
         let_activities_time_out: bool,
     },
     /// Compare both sides, run by run.
-    Verify(Servers<R>),
+    ///
+    /// Exits with code 1 if they differ, or if it cannot tell whether the move has done harm.
+    Verify {
+        #[command(flatten)]
+        servers: Servers<R>,
+        /// Exit with code 0 although some runs are uncertain, such as those with an activity that is still running. They are
+        /// still named.
+        #[arg(long)]
+        allow_uncertain: bool,
+    },
     /// Delete the target's copy, and let the source go on. Possible until `finish` has handed the namespace over.
     Undo {
         #[command(flatten)]
@@ -228,7 +237,9 @@ async fn run<R: Remote>(step: Step<R>, direction: Direction) -> anyhow::Result<R
     match step {
         Step::Check(servers) => servers.migration(direction, COPY_RATE).await?.check().await,
         Step::Copy(servers) => servers.migration(direction, COPY_RATE).await?.copy().await,
-        Step::Verify(servers) => servers.migration(direction, COPY_RATE).await?.verify().await,
+        Step::Verify { servers, allow_uncertain } => {
+            servers.migration(direction, COPY_RATE).await?.verify(allow_uncertain).await
+        }
         Step::Finish {
             servers,
             leave_refused,

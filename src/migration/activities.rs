@@ -4,11 +4,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proto::temporal::api::enums::v1::PendingActivityState as State;
 use proto::temporal::api::workflow::v1::PendingActivityInfo;
 use statemachine::state::Activity;
 use statemachine::time::nanos_or_zero;
 
+use super::attempts::started;
 use super::time_of;
 
 /// The present attempt of a pending activity.
@@ -68,14 +68,6 @@ impl Attempt {
             is_last: row.retry_policy.as_ref().is_some_and(|it| (1..=row.attempt).contains(&it.maximum_attempts)),
             deadline: earliest(own, after(row.scheduled_time, row.schedule_to_close)),
         }
-    }
-}
-
-/// Returns when the present attempt has started, or 0 if it waits.
-fn started(info: &PendingActivityInfo) -> i64 {
-    match info.state() {
-        State::Scheduled | State::Paused => 0,
-        _ => time_of(info.last_started_time).max(0),
     }
 }
 

@@ -1,12 +1,17 @@
 //! What descriptions and histories tell of the attempts of activities around a hand-over.
 
-use proto::temporal::api::enums::v1::{EventType, TimeoutType};
+use std::collections::BTreeMap;
+
+use proto::temporal::api::enums::v1::{EventType, PendingActivityState, TimeoutType};
 use proto::temporal::api::failure::v1::failure::FailureInfo;
+use proto::temporal::api::failure::v1::Failure;
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::HistoryEvent;
 use proto::temporal::api::workflow::v1::PendingActivityInfo;
+use statemachine::state::Activity;
 use statemachine::time::{nanos_or_zero, SECOND};
 
+use crate::runs::Described;
 use crate::time_of;
 
 /// How late a server may fire a timeout.
@@ -34,6 +39,75 @@ pub fn last_use(activity: &PendingActivityInfo) -> i64 {
         _ => ended,
     });
     previous.max(time_of(activity.last_started_time)).max(time_of(activity.last_heartbeat_time))
+}
+
+/// Returns when the present attempt has started, or 0 if it waits.
+pub fn started(info: &PendingActivityInfo) -> i64 {
+    match info.state() {
+        PendingActivityState::Scheduled | PendingActivityState::Paused => 0,
+        _ => time_of(info.last_started_time).max(0),
+    }
+}
+
+/// The latest attempt of an activity.
+pub struct Latest {
+    pub number: i32,
+    /// 0 unless it is running.
+    pub running_since: i64,
+    /// The attempt before it has timed out.
+    pub follows_timeout: bool,
+    /// When the attempt before it has ended, or `None` if the activity has.
+    follows_since: Option<i64>,
+}
+
+impl Latest {
+    fn new(number: i32, running_since: i64, last_failure: Option<&Failure>, follows_since: Option<i64>) -> Self {
+        let failure = last_failure.and_then(|failure| failure.failure_info.as_ref());
+        let follows_timeout = matches!(failure, Some(FailureInfo::TimeoutFailureInfo(_)));
+        Self { number: number.max(1), running_since, follows_timeout, follows_since }
+    }
+
+    pub fn of_standalone(row: &Activity, is_open: bool) -> Self {
+        let running_since = if is_open { row.started_time } else { 0 };
+        Self::new(
+            row.attempt,
+            running_since,
+            row.last_failure.as_ref(),
+            is_open.then_some(row.last_attempt_complete_time),
+        )
+    }
+
+    /// Returns the number of the attempt that was running at a time, if none has started since.
+    pub fn running_at(&self, time: i64) -> Option<i32> {
+        match self.follows_since.filter(|_| self.running_since == 0) {
+            None => Some(self.number),
+            // Older servers do not show that time.
+            Some(since) => (self.follows_timeout && !(1..=time).contains(&since)).then_some(self.number - 1),
+        }
+    }
+}
+
+/// Returns the latest attempts of the activities that were pending after the first `moved` events, by the events that scheduled them.
+pub fn latest(run: &Described, history: &[HistoryEvent], moved: usize) -> BTreeMap<i64, Latest> {
+    let (mut scheduled, mut latest) = (BTreeMap::new(), BTreeMap::new());
+    for event in history {
+        match &event.attributes {
+            Some(Attributes::ActivityTaskScheduledEventAttributes(it)) => {
+                scheduled.insert(&it.activity_id, event.event_id);
+            }
+            Some(Attributes::ActivityTaskStartedEventAttributes(it)) if event.event_id > moved as i64 => {
+                latest.insert(it.scheduled_event_id, Latest::new(it.attempt, 0, it.last_failure.as_ref(), None));
+            }
+            _ => {}
+        }
+    }
+    for it in run.rest.pending_activities.iter().filter(|_| run.is_open()) {
+        let since = Some(time_of(it.last_attempt_complete_time));
+        let attempt = Latest::new(it.attempt, started(it), it.last_failure.as_ref(), since);
+        latest.extend(scheduled.get(&it.activity_id).map(|id| (*id, attempt)));
+    }
+    latest.retain(|id, _| *id <= moved as i64);
+    latest
 }
 
 /// An activity's last attempt, which has timed out.

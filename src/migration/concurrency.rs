@@ -42,6 +42,12 @@ pub async fn report(migration: &Migration, report: &mut Report) -> Result<(), Fa
     Ok(())
 }
 
+/// Returns whether a queue has different limits on two Everstep clusters.
+pub async fn differs(Migration { source, target, .. }: &Migration, queue: &str) -> Result<bool, Failed> {
+    let Some(wanted) = limits(source, queue).await? else { return Ok(false) };
+    Ok(limits(target, queue).await?.is_some_and(|present| present != wanted))
+}
+
 /// Gives a queue of the target the limits that it has at the source. Returns the reason if the target refuses one.
 pub async fn copy(Migration { source, target, .. }: &Migration, queue: &str) -> Result<Option<String>, Failed> {
     let Some(wanted) = limits(source, queue).await?.filter(|_| target.is_everstep()) else { return Ok(None) };

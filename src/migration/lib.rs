@@ -131,9 +131,9 @@ impl Migration {
 
     /// Compares the two sides, run by run.
     #[boxed(?Send)]
-    pub async fn verify(self: &Arc<Self>) -> anyhow::Result<Report> {
+    pub async fn verify(self: &Arc<Self>, allow_uncertain: bool) -> anyhow::Result<Report> {
         archive::flush_source(self).await?;
-        verify::all(self).await
+        verify::all(self, allow_uncertain).await
     }
 
     /// Returns the number of runs that [`Self::undo`] would delete. Fails if the migration cannot be undone.

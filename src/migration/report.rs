@@ -17,11 +17,14 @@ pub struct Problem {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub run_id: String,
     pub reason: String,
+    /// `verify` could not tell whether anything is wrong.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub uncertain: bool,
 }
 
 impl Problem {
     pub fn new(kind: &'static str, id: &str, reason: impl ToString) -> Self {
-        Self { kind, id: id.into(), run_id: String::new(), reason: reason.to_string() }
+        Self { kind, id: id.into(), run_id: String::new(), reason: reason.to_string(), uncertain: false }
     }
 
     pub fn of_run(run: &WorkflowExecution, reason: impl ToString) -> Self {
@@ -33,7 +36,8 @@ impl Problem {
 impl std::fmt::Display for Problem {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let run = if self.run_id.is_empty() { String::new() } else { format!(", run {}", self.run_id.escape_debug()) };
-        write!(formatter, "{} {:?}{run}: {}", self.kind, self.id, printable(&self.reason))
+        let prefix = if self.uncertain { "uncertain: " } else { "" };
+        write!(formatter, "{prefix}{} {:?}{run}: {}", self.kind, self.id, printable(&self.reason))
     }
 }
 
@@ -69,6 +73,8 @@ impl Report {
         self.problem_count += 1;
         if self.problems.len() < NAMED_MAX {
             self.problems.push(problem);
+        } else if let Some(lesser) = self.problems.iter_mut().find(|named| named.uncertain && !problem.uncertain) {
+            eprintln!("{}", std::mem::replace(lesser, problem));
         } else {
             eprintln!("{problem}");
         }
@@ -79,6 +85,12 @@ impl Report {
         if !self.problems.contains(&problem) {
             self.problem(problem);
         }
+    }
+
+    pub fn uncertain(&mut self, problem: Problem) {
+        let before = self.problem_count;
+        self.problem_once(Problem { uncertain: true, ..problem });
+        self.count("uncertain", self.problem_count - before);
     }
 
     pub fn note(&mut self, note: impl Into<String>) {

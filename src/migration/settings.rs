@@ -39,6 +39,10 @@ impl Names {
         }
     }
 
+    pub fn add_deployment(&mut self, deployment: &Import) {
+        deployment.versions.iter().flat_map(|it| &it.task_queue_infos).for_each(|queue| self.add_queue(&queue.name));
+    }
+
     /// Remembers the custom attributes whose values name their type, and the schedule.
     pub fn add_attributes(&mut self, all: Option<&SearchAttributes>) {
         let kinds = || (1..).map_while(|number| IndexedValueType::try_from(number).ok());
@@ -191,6 +195,40 @@ async fn copy_queue(migration: &Migration, name: &str, kind: TaskQueueType) -> R
         ),
     };
     refusal(migration.target.call(request).await)
+}
+
+/// Returns the task queues whose settings differ between the two sides.
+pub async fn queues_with_other_limits(
+    migration: &Migration,
+    mut met: Names,
+    report: &mut Report,
+) -> Result<Vec<String>, Failed> {
+    let Migration { source, target, .. } = migration;
+    if source.is_everstep() {
+        met.queues = source.configured_queues().await?.into_iter().collect();
+    } else if met.queues.len() == NAMES_MAX {
+        let reason = format!("only the limits of the first {NAMES_MAX} task queues were compared");
+        report.uncertain(Problem::new("namespace", &source.namespace, reason));
+    }
+    if target.is_everstep() {
+        met.queues.extend(target.configured_queues().await?);
+    }
+    let compared = futures::stream::iter(met.queues).map(|name| async move {
+        let mut differs = crate::concurrency::differs(migration, &name).await?;
+        for kind in [TaskQueueType::Workflow, TaskQueueType::Activity] {
+            differs |= limits(source, &name, kind).await? != limits(target, &name, kind).await?;
+        }
+        Ok(differs.then_some(name))
+    });
+    compared.buffered(super::runs::CONCURRENCY).try_filter_map(|name| std::future::ready(Ok(name))).try_collect().await
+}
+
+/// Returns a queue's rate limits and fairness weights.
+async fn limits(server: &Server, name: &str, kind: TaskQueueType) -> Result<impl PartialEq, Failed> {
+    let config = describe_queue(server, name, kind).await?.config.unwrap_or_default();
+    let rates =
+        [config.queue_rate_limit, config.fairness_keys_rate_limit_default].map(|it| fence::unfenced(it?).rate_limit);
+    Ok((rates, config.fairness_weight_overrides))
 }
 
 /// Returns the wanted limit, or else an empty one that unsets the present limit.

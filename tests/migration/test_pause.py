@@ -162,10 +162,58 @@ async def verify_finds_a_result_that_has_never_arrived(source, commands):
     options = {"retry_policy": {"maximum_attempts": 1}, "start_to_close_timeout": {"seconds": 55}}
     await run_activity(source, schedule_activity("orders", **options))
     await commands.run("import finish")
-    assert "verify again" in str(await commands.run("import verify"))
+    assert "verify again" in await doubt(commands)
     target = await Client.connect(commands.own.address, namespace=source.namespace)
     await eventually(lambda: has_timed_out(target))
-    assert "may have done its work" in str(await commands.run("import verify", code=1))
+    assert "may have done its work" in str(await commands.run("import verify", "--allow-uncertain", code=1))
+
+
+async def doubt(commands):
+    """Returns the reason of the only problem, which must be an uncertain one."""
+    (problem,) = (await commands.run("import verify", code=1))["problems"]
+    assert problem["uncertain"] and (await commands.run("import verify", "--allow-uncertain"))["problems"]
+    return problem["reason"]
+
+
+async def verify_doubts_an_attempt_that_is_retried_without_its_result(source, commands):
+    await run_activity(source, schedule_activity("orders", start_to_close_timeout={"seconds": 45}), identity="me")
+    await commands.run("import finish", "--workers-stop-together", "--let-activities-time-out")
+    target = await Client.connect(commands.own.address, namespace=source.namespace)
+    second = await take_activity(target, "orders")
+    assert "retries an attempt" in await doubt(commands)
+    await target.get_async_activity_handle(task_token=second.task_token).complete("paid again")
+    assert "retries an attempt" in await doubt(commands)
+
+
+async def verify_accepts_an_attempt_that_has_failed_at_the_target(source, commands):
+    token = await run_activity(source, schedule_activity("orders"), identity="me")
+    await commands.run("import finish", "--workers-stop-together")
+    target = await Client.connect(commands.own.address, namespace=source.namespace)
+    await target.get_async_activity_handle(task_token=token).fail(RuntimeError("declined"))
+    await commands.run("import verify")
+    await set_rate_limit(source, 3)
+    assert "other limits" in str(await commands.run("import verify", code=1))
+
+
+async def verify_doubts_a_workflow_that_has_timed_out_without_workers(source, commands):
+    await source.start_workflow("Order", id="order", task_queue="orders", run_timeout=timedelta(seconds=1))
+    await eventually(lambda: has_workflows(source))
+    await commands.run("import finish")
+    assert "close to the hand-over" in await doubt(commands)
+
+
+async def verify_doubts_a_workflow_that_was_deleted_on_temporal(source, commands):
+    await let_activity_wait(source)
+    await commands.run("import finish")
+    await source.workflow_service.delete_workflow_execution(
+        api.DeleteWorkflowExecutionRequest(namespace=source.namespace, workflow_execution={"workflow_id": "order"})
+    )
+
+    async def is_deleted():
+        return not await has_workflows(source)
+
+    await eventually(is_deleted)
+    assert "deleted at the source" in await doubt(commands)
 
 
 async def a_running_attempt_is_not_retried_beside_its_worker(source, commands):
@@ -191,7 +239,7 @@ async def verify_finds_an_attempt_that_has_failed_on_temporal(source, commands):
     await set_rate_limit(source, 10)
     token = (await take_from_reopened_queue(source)).task_token
     await source.get_async_activity_handle(task_token=token).fail(RuntimeError("charged, but the answer was lost"))
-    of_run, of_queue = (await commands.run("import verify", code=1))["problems"]
+    of_run, of_queue, _ = (await commands.run("import verify", code=1))["problems"]
     assert "a worker has run its activity" in of_run["reason"] and "no rate limit of 0" in of_queue["reason"]
 
 
@@ -245,6 +293,10 @@ def test_an_import_neither_doubles_nor_loses_activities_or_times(tmp_path):
         verify_finds_a_last_attempt_that_has_timed_out,
         verify_finds_a_result_that_has_never_arrived,
         verify_finds_an_attempt_that_has_failed_on_temporal,
+        verify_doubts_an_attempt_that_is_retried_without_its_result,
+        verify_doubts_a_workflow_that_has_timed_out_without_workers,
+        verify_doubts_a_workflow_that_was_deleted_on_temporal,
+        verify_accepts_an_attempt_that_has_failed_at_the_target,
         a_waiting_backfill_is_not_taken_for_a_skipped_time,
         an_update_during_the_pause_loses_no_time,
     ]

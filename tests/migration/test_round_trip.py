@@ -141,7 +141,8 @@ async def move_to_everstep(application, temporal, cluster):
     # A task that was lost with a stopping worker counts as running, and has to time out.
     stopped = ["--workers-stop-together", "--let-activities-time-out"]
     await with_kills(commands, cluster, "import finish", *stopped, within=(5, 7))
-    await commands.run("import verify")
+    uncertain = (await commands.run("import verify", "--allow-uncertain"))["problems"]
+    assert "token" in [problem["id"] for problem in uncertain]
 
 
 async def check_what_only_everstep_keeps(application):

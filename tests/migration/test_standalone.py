@@ -88,13 +88,15 @@ async def move(commands, source, target, before_finish=None):
     if before_finish:
         await before_finish(commands, source, token)
     await commands.run("import finish")
-    counts = (await commands.run("import verify"))["counts"]
-    assert (counts["standalone_activities"], counts["batch_operations"]) == (6, 1)
+    (problem,) = (await commands.run("import verify", code=1))["problems"]
+    assert (problem["id"], problem["uncertain"]) == ("running", True)
 
     assert await describe_closed(target) == await describe_closed(source)
     assert (await target.count_activities()).count == 6
     await target.get_async_activity_handle(task_token=token).complete("by token")
     assert await target.get_activity_handle("running").result() == "by token"
+    counts = (await commands.run("import verify"))["counts"]
+    assert (counts["standalone_activities"], counts["batch_operations"]) == (6, 1)
     await (await take(target, "waiting")).complete("at last")
     assert await target.get_activity_handle("waiting").result() == "at last"
     second = await take_activity(target, "retried")

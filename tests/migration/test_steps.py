@@ -228,7 +228,7 @@ async def move_between_clusters(secure, cluster):
         await commands.run("import finish")
         sealed = await refusal(source.get_workflow_handle("child").signal(Waiting.release))
         assert "sealed" in sealed.message
-        await commands.run("import verify")
+        await commands.run("import verify", "--allow-uncertain")
     target = await Client.connect(cluster.address, namespace="moving")
     world.is_repaired = True
     async with world.worker(target):

@@ -125,11 +125,7 @@ pub async fn copy_deployments(copier: &Copier, names: &mut Names, report: &mut R
     }
     for name in all {
         let import = settings::deployment(&copier.migration.source, &name).await?;
-        import
-            .versions
-            .iter()
-            .flat_map(|version| &version.task_queue_infos)
-            .for_each(|queue| names.add_queue(&queue.name));
+        names.add_deployment(&import);
         let limits = &copier.config.deployments;
         let queues = import
             .versions

@@ -3,14 +3,17 @@
 //! Before the hand-over, the target must equal the source. After it, both sides go their own ways, so the events that were
 //! moved must be equal, and the source must have no later event that a worker or a client has caused.
 
+mod timeouts;
+
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use anyhow::Context;
 use futures::{Stream, StreamExt, TryStreamExt};
-use proto::everstep::migration::v1::{standalone::Kind as Rows, Standalone, StandaloneRef};
+use proto::everstep::deployment::v1::Import;
+use proto::everstep::migration::v1::{standalone::Kind as Rows, StandaloneRef};
 use proto::temporal::api::common::v1::WorkflowExecution;
-use proto::temporal::api::enums::v1::{ActivityExecutionStatus, EventType, PendingActivityState};
+use proto::temporal::api::enums::v1::EventType;
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::HistoryEvent;
 use proto::temporal::api::schedule::v1::schedule_action::Action;
@@ -31,15 +34,6 @@ use crate::references::References;
 use crate::settings::Names;
 
 const OWED_CALLBACK: &str = "only the source delivers its callback, which has not arrived yet";
-const LOST_IN_PAUSE: &str = "has timed out at the source during the pause";
-const LOST_RESULT: &str = "was running at the hand-over, and has timed out at the target; it may have done its work";
-const AWAITS_RESULT: &str = "an attempt that began at the source is still running, and may report there: keep the source's namespace, and verify again once it has ended";
-const RECENT_TIMEOUT: &str =
-    "a timeout has passed at the source shortly before the hand-over, perhaps for lack of workers";
-const UNKNOWN_USE: &str =
-    "an activity has timed out at the source since the hand-over, so a late heartbeat or failure there no longer shows";
-/// For so long before the last `finish`, workers may have been stopped for the move.
-const PAUSE_MAX: i64 = 15 * statemachine::time::MINUTE;
 
 /// How far the migration has come.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -55,14 +49,14 @@ enum Phase {
 
 enum Verdict {
     Equal,
-    /// Equal, as far as can be told.
-    Noted(&'static str),
+    /// The servers do not show whether the move has done harm.
+    Uncertain(&'static str),
     /// The run was not meant to be moved, or no longer exists.
     Skipped,
     Differs(String),
 }
 
-pub async fn all(migration: &Arc<Migration>) -> anyhow::Result<Report> {
+pub async fn all(migration: &Arc<Migration>, allow_uncertain: bool) -> anyhow::Result<Report> {
     let (source, target) = (&migration.source, &migration.target);
     let (began, phase, mut report) = (now(), phase(migration).await?, Report::default());
     let query =
@@ -83,13 +77,13 @@ pub async fn all(migration: &Arc<Migration>) -> anyhow::Result<Report> {
             run.into_iter().for_each(|run| report.problem(Problem::of_run(&run, "only the target has it")));
         }
     }
-    compare_the_rest(migration, phase, &mut report).await?;
     if target.is_everstep() {
-        compare_standalone(migration, phase, &mut report).await?;
+        compare_standalone(migration, phase, &mut pass.met.names, &mut report).await?;
         check_owner(migration, phase, &mut report).await?;
     } else if phase != Phase::CopyingClosed {
         standalone::report_unmoved(source, &mut report).await?;
     }
+    compare_the_rest(migration, phase, pass.met.names, &mut report).await?;
     settings::report_denied(source, &mut report);
     let covered = crate::references::covered(source, &mut report);
     let rest = match phase {
@@ -98,10 +92,14 @@ pub async fn all(migration: &Arc<Migration>) -> anyhow::Result<Report> {
         }
         Phase::Finished(_) | Phase::Cut(_) => "",
     };
-    Ok(report.conclude(
-        format!("The target has everything {covered}.{rest}"),
-        format!("The two sides differ in what is named above.{rest}"),
-    ))
+    let are_all_uncertain = report.problem_count as i64 == report.counted("uncertain");
+    let otherwise = match (are_all_uncertain, allow_uncertain) {
+        (false, _) => "The two sides differ in what is named above.",
+        (true, false) => "No difference was found, but what is named above is NOT verified. Look at it, and then pass --allow-uncertain.",
+        (true, true) => "No difference was found. What is named above is not verified.",
+    };
+    let report = report.conclude(format!("The target has everything {covered}.{rest}"), format!("{otherwise}{rest}"));
+    Ok(Report { ok: report.ok || (are_all_uncertain && allow_uncertain), ..report })
 }
 
 /// Reports a source that is closed before the hand-over to an Everstep cluster, or open after it.
@@ -137,6 +135,17 @@ struct Met {
     is_open: bool,
 }
 
+impl Met {
+    fn of(original: &Described, copy: Option<&Described>, history: &[HistoryEvent]) -> Self {
+        let (mut references, mut names) = (References::of(original), Names::default());
+        references.add_events(original, history);
+        names.add_attributes(original.info.search_attributes.as_ref());
+        names.add_queue(&original.info.task_queue);
+        history.iter().filter_map(events::activity_queue).for_each(|queue| names.add_queue(queue));
+        Self { references, names, is_open: original.is_open() || copy.is_some_and(Described::is_open) }
+    }
+}
+
 struct Pass<'p> {
     migration: &'p Arc<Migration>,
     phase: Phase,
@@ -166,12 +175,10 @@ impl Pass<'_> {
             self.progress.advance();
             self.open.extend(met.is_open.then(|| run.run_id.clone()));
             self.met.references.merge(&run, met.references);
-            if let Verdict::Noted(what) = verdict {
-                report.note(Problem::of_run(&run, what).to_string());
-            }
             self.met.names.merge(met.names);
             match verdict {
-                Verdict::Equal | Verdict::Noted(_) => report.count("equal_runs", 1),
+                Verdict::Equal => report.count("equal_runs", 1),
+                Verdict::Uncertain(why) => report.uncertain(Problem::of_run(&run, why)),
                 Verdict::Skipped => report.count("skipped_runs", 1),
                 Verdict::Differs(how) => report.problem_once(Problem::of_run(&run, how)),
             }
@@ -237,17 +244,14 @@ async fn compare_run(
     met: &mut Met,
 ) -> Result<Verdict, Failed> {
     let (source, target) = (&migration.source, &migration.target);
-    let Some(original) = runs::describe(source, run).await? else { return Ok(Verdict::Skipped) };
-    let copy = runs::describe(target, run).await?;
+    let (original, copy) = (runs::describe(source, run).await?, runs::describe(target, run).await?);
+    let Some(original) = original else { return Ok(without_original(phase, copy)) };
     let longer = copy.as_ref().filter(|copy| copy.info.history_length > original.info.history_length);
     let _memory = migration.memory.reserve(longer.unwrap_or(&original)).await;
     let Some(history) = runs::history(source, run, original.info.history_length).await? else {
         return Ok(Verdict::Skipped);
     };
-    met.is_open = original.is_open() || copy.as_ref().is_some_and(Described::is_open);
-    met.names.add_attributes(original.info.search_attributes.as_ref());
-    met.references = References::of(&original);
-    met.references.add_events(&original, &history);
+    *met = Met::of(&original, copy.as_ref(), &history);
     let moved = match phase {
         _ if copy.is_none() => 0,
         Phase::Copying | Phase::Finished(_) => {
@@ -285,16 +289,16 @@ async fn compare_run(
     }
     let length = if is_handed_over { copy.info.history_length } else { moved as i64 };
     let copied = runs::history(target, run, length).await?.unwrap_or_default();
-    let lost = || lost_activity(migration, phase, (&history, &copied), moved);
-    if let Some(how) = history_difference(run, &history, &copied, moved).or_else(lost) {
+    let both =
+        timeouts::Run { migration, phase, original: &original, copy: &copy, history: &history, copied: &copied, moved };
+    if let Some(how) = history_difference(run, &history, &copied, moved).or_else(|| both.lost_activity()) {
         return Ok(Verdict::Differs(how));
     }
     let owes_callback = original.rest.callbacks.iter().any(|callback| callbacks::is_due(callback.state()));
     if is_handed_over && owes_callback && (original.is_open() || later.is_empty()) {
         return Ok(Verdict::Differs(OWED_CALLBACK.into()));
     }
-    let equal = remark(migration, phase, &copy, history.split_at(moved.min(history.len())))
-        .map_or(Verdict::Equal, Verdict::Noted);
+    let equal = both.doubt().map_or(Verdict::Equal, Verdict::Uncertain);
     let is_at_rest = !is_handed_over || (!original.is_open() && later.is_empty());
     Ok(is_at_rest
         .then(|| difference(&original, &copy, migration.target.is_everstep()))
@@ -314,52 +318,15 @@ fn history_difference(
     Some(format!("event {} differs", at + 1))
 }
 
-/// Names an activity that the move has made time out for good.
-fn lost_activity(
-    migration: &Migration,
-    phase: Phase,
-    (original, copied): (&[HistoryEvent], &[HistoryEvent]),
-    moved: usize,
-) -> Option<String> {
-    match phase {
-        Phase::Copying | Phase::CopyingClosed => None,
-        Phase::Finished(cut) if attempts::has_timed_out_since(copied.get(..moved)?, cut) => {
-            Some(format!("an activity {LOST_IN_PAUSE}"))
+fn without_original(phase: Phase, copy: Option<Described>) -> Verdict {
+    match (phase, copy) {
+        (Phase::Finished(cut), Some(copy)) if copy.is_open() && time_of(copy.info.start_time) <= cut => {
+            Verdict::Uncertain(
+                "it goes on at the target, but was deleted at the source, by a client or after its retention",
+            )
         }
-        Phase::Finished(_) => {
-            let lost =
-                attempts::timed_out(copied, moved).find(|attempt| !is_late(migration, phase, attempt.started))?;
-            Some(format!("its activity {:?} {LOST_RESULT}", lost.activity_id))
-        }
-        Phase::Cut(_) => {
-            let timed_out: HashSet<_> = original.iter().filter_map(events::unstarted_activity).collect();
-            let id = copied
-                .iter()
-                .filter_map(events::unstarted_activity)
-                .find(|id| *id <= moved as i64 && !timed_out.contains(id))?;
-            Some(format!("the activity of event {id} has timed out at the target before a worker took it"))
-        }
+        _ => Verdict::Skipped,
     }
-}
-
-/// Returns what an operator should know of an equal run, given the source's events that were moved and its later ones.
-fn remark(
-    migration: &Migration,
-    phase: Phase,
-    copy: &Described,
-    (moved, later): (&[HistoryEvent], &[HistoryEvent]),
-) -> Option<&'static str> {
-    let Phase::Finished(cut) = phase else { return None };
-    let awaits_result = copy.rest.pending_activities.iter().any(|it| {
-        let waits = matches!(it.state(), PendingActivityState::Scheduled | PendingActivityState::Paused);
-        copy.is_open() && !waits && !is_late(migration, phase, time_of(it.last_started_time))
-    });
-    let has_timed_out = moved.iter().filter(|event| time_of(event.event_time) > cut - PAUSE_MAX).any(|event| {
-        matches!(event.event_type(), EventType::ActivityTaskTimedOut | EventType::WorkflowExecutionTimedOut)
-    });
-    let is_unknown = !migration.source.is_everstep() && later.iter().any(attempts::hides_last_use);
-    let remarks = [(awaits_result, AWAITS_RESULT), (has_timed_out, RECENT_TIMEOUT), (is_unknown, UNKNOWN_USE)];
-    remarks.into_iter().find_map(|(holds, remark)| holds.then_some(remark))
 }
 
 fn has_expired(migration: &Migration, close_time: i64) -> bool {
@@ -367,22 +334,27 @@ fn has_expired(migration: &Migration, close_time: i64) -> bool {
     close_time != 0 && close_time.saturating_add(nanos_or_zero(retention.as_ref())) <= now()
 }
 
-async fn compare_standalone(migration: &Migration, phase: Phase, report: &mut Report) -> anyhow::Result<()> {
+async fn compare_standalone(
+    migration: &Migration,
+    phase: Phase,
+    names: &mut Names,
+    report: &mut Report,
+) -> anyhow::Result<()> {
     standalone::note_hidden(&migration.source, report).await?;
     for kind in standalone::KINDS {
         let verdicts = standalone::listed(&migration.source, kind, "").map_ok(|(named, _)| async move {
-            match compare_one_standalone(migration, phase, &named).await {
-                Err(failed) if failed.is_about_item() => Ok((Verdict::Differs(failed.to_string()), named)),
-                verdict => Ok((verdict?, named)),
+            let mut met = Names::default();
+            match compare_one_standalone(migration, phase, &named, &mut met).await {
+                Err(failed) if failed.is_about_item() => Ok((Verdict::Differs(failed.to_string()), named, met)),
+                verdict => Ok((verdict?, named, met)),
             }
         });
         let mut verdicts = std::pin::pin!(verdicts.try_buffer_unordered(standalone::CONCURRENCY));
-        while let Some((verdict, named)) = verdicts.try_next().await? {
-            if let Verdict::Noted(what) = verdict {
-                report.note(standalone::problem(&named, what).to_string());
-            }
+        while let Some((verdict, named, met)) = verdicts.try_next().await? {
+            names.merge(met);
             match verdict {
-                Verdict::Equal | Verdict::Noted(_) => report.count(standalone::names(kind).1, 1),
+                Verdict::Equal => report.count(standalone::names(kind).1, 1),
+                Verdict::Uncertain(why) => report.uncertain(standalone::problem(&named, why)),
                 Verdict::Skipped => {}
                 Verdict::Differs(how) => report.problem(standalone::problem(&named, how)),
             }
@@ -391,8 +363,16 @@ async fn compare_standalone(migration: &Migration, phase: Phase, report: &mut Re
     Ok(())
 }
 
-async fn compare_one_standalone(migration: &Migration, phase: Phase, named: &StandaloneRef) -> Result<Verdict, Failed> {
+async fn compare_one_standalone(
+    migration: &Migration,
+    phase: Phase,
+    named: &StandaloneRef,
+    met: &mut Names,
+) -> Result<Verdict, Failed> {
     let Some(original) = standalone::read(&migration.source, named).await? else { return Ok(Verdict::Skipped) };
+    if let Some(Rows::Activity(rows)) = &original.kind {
+        rows.activity.iter().for_each(|attempt| met.add_queue(&attempt.task_queue));
+    }
     let close_time = identify(&original).map_or(0, |(_, time)| time);
     let Some(copy) = standalone::read(&migration.target, named).await? else {
         let lacking = || Verdict::Differs("the target does not have it".into());
@@ -405,34 +385,16 @@ async fn compare_one_standalone(migration: &Migration, phase: Phase, named: &Sta
         is_late || (standalone::is_canceled(&original) && !standalone::is_canceled(&copy))
     };
     let owes_callback = callbacks::of_standalone(&original).iter().any(|row| callbacks::is_due(row.state()));
+    let fate = || timeouts::of_standalone(migration, phase, &original, &copy).unwrap_or(Verdict::Equal);
     Ok(match phase {
         Phase::Finished(_) if is_equal && owes_callback => Verdict::Differs(OWED_CALLBACK.into()),
         Phase::Finished(cut) if is_used_late(cut) => {
             Verdict::Differs("it was used at the source after the hand-over".into())
         }
-        _ if is_equal => fate(migration, phase, &copy, close_time),
-        Phase::Finished(cut) if close_time == 0 || close_time > cut => fate(migration, phase, &copy, close_time),
+        _ if is_equal => fate(),
+        Phase::Finished(cut) if close_time == 0 || close_time > cut => fate(),
         _ => Verdict::Differs("it differs".into()),
     })
-}
-
-/// Returns the verdict on a standalone activity or operation that was moved rightly.
-fn fate(migration: &Migration, phase: Phase, copy: &Standalone, closed_at_source: i64) -> Verdict {
-    let (Phase::Finished(cut), Some(Rows::Activity(rows))) = (phase, &copy.kind) else { return Verdict::Equal };
-    let Some((row, attempt)) = rows.execution.as_ref().zip(rows.activity.as_ref()) else { return Verdict::Equal };
-    let began_at_source = |started| started > 0 && !is_late(migration, phase, started);
-    let has_timed_out = row.status() == ActivityExecutionStatus::TimedOut && row.close_time > cut;
-    if has_timed_out && row.close_time == closed_at_source {
-        Verdict::Differs(format!("it {LOST_IN_PAUSE}"))
-    } else if has_timed_out && began_at_source(row.last_started_time) {
-        Verdict::Differs(format!("it {LOST_RESULT}"))
-    } else if row.close_time == 0 && began_at_source(attempt.started_time) {
-        Verdict::Noted(AWAITS_RESULT)
-    } else if row.status() == ActivityExecutionStatus::TimedOut && (cut - PAUSE_MAX..=cut).contains(&row.close_time) {
-        Verdict::Noted(RECENT_TIMEOUT)
-    } else {
-        Verdict::Equal
-    }
 }
 
 /// Removes from an event what a server chooses for itself.
@@ -480,9 +442,14 @@ fn difference(original: &Described, copy: &Described, keeps_attempts: bool) -> O
     parts.into_iter().find(|(_, is_equal)| !is_equal).map(|(what, _)| what)
 }
 
-/// Compares search attributes, endpoints, schedules and worker deployments. After the hand-over they may have been changed at the
-/// target, so they only have to exist.
-async fn compare_the_rest(migration: &Migration, phase: Phase, report: &mut Report) -> anyhow::Result<()> {
+/// Compares search attributes, endpoints, schedules, worker deployments and the limits of task queues. After the hand-over they may
+/// have been changed at the target, so most only have to exist.
+async fn compare_the_rest(
+    migration: &Migration,
+    phase: Phase,
+    mut met: Names,
+    report: &mut Report,
+) -> anyhow::Result<()> {
     let (source, target) = (&migration.source, &migration.target);
     let present = settings::search_attributes(target).await?.unwrap_or_default();
     for (name, kind) in settings::search_attributes(source).await?.unwrap_or_default() {
@@ -498,6 +465,7 @@ async fn compare_the_rest(migration: &Migration, phase: Phase, report: &mut Repo
     let given_up = if phase == Phase::Copying { Default::default() } else { given_up::recorded(target).await? };
     for id in schedules::ids(source).await? {
         let Some(original) = schedules::describe(source, &id).await? else { continue };
+        met.add_queue(original.task_queue());
         match schedules::describe(target, &id).await? {
             None => report.problem(Problem::new("schedule", &id, "the target does not have it")),
             Some(copy) if phase == Phase::Copying && essence(&copy) != essence(&original) => {
@@ -519,12 +487,10 @@ async fn compare_the_rest(migration: &Migration, phase: Phase, report: &mut Repo
         }
     }
     for name in settings::deployment_names(source).await? {
-        let routing = async |server| {
-            Ok::<_, anyhow::Error>(
-                settings::deployment(server, &name).await?.info.map(|info| info.routing_config.unwrap_or_default()),
-            )
-        };
-        match (routing(source).await?, routing(target).await?) {
+        let (original, copy) = (settings::deployment(source, &name).await?, settings::deployment(target, &name).await?);
+        met.add_deployment(&original);
+        let routing = |of: Import| of.info.map(|info| info.routing_config.unwrap_or_default());
+        match (routing(original), routing(copy)) {
             (Some(original), None)
                 if migration.target.is_everstep() || original.current_deployment_version.is_some() =>
             {
@@ -534,6 +500,14 @@ async fn compare_the_rest(migration: &Migration, phase: Phase, report: &mut Repo
                 report.problem(Problem::new("worker deployment", &name, "its routing differs"));
             }
             _ => report.count("worker_deployments", 1),
+        }
+    }
+    for queue in settings::queues_with_other_limits(migration, met, report).await? {
+        let problem = Problem::new("task queue", &queue, "the target has other limits or weights than the source");
+        if phase == Phase::Copying {
+            report.problem(problem)
+        } else {
+            report.uncertain(problem)
         }
     }
     Ok(())
