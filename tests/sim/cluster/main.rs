@@ -27,6 +27,7 @@ use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
 use everstep_base::simulation::Safeguard;
+use mimalloc as _;
 use rand::rngs::StdRng;
 use rand::SeedableRng;
 use tracing_subscriber::fmt::format::Writer;
