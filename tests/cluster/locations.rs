@@ -38,7 +38,7 @@ async fn voters_and_leaders_leave_a_dead_region_and_return() {
         assert!(client.set_survival(refused).await.is_err_and(|status| status.message().contains(why)), "{why}");
     }
     client.set_survival(goal(Loss::Region, &["ap", "us"])).await.expect("there are three regions");
-    let removal = client.remove_node(RemoveNodeRequest { node_id: 3, ignore_goal: false }).await;
+    let removal = client.remove_node(RemoveNodeRequest { node_id: 3, ..Default::default() }).await;
     assert!(removal.is_err_and(|status| status.message().contains("the survival goal needs node 3")));
     until(&nodes[0], "the first region leads", |status| leads_all(status, 4)).await;
 

@@ -88,9 +88,10 @@ async fn nodes_join_replace_and_leave_under_load() {
     let dead = nodes.pop().expect("there are three");
     dead.shutdown().await;
     let mut client = admin(peers[0]).await;
-    let too_much = client.remove_node(RemoveNodeRequest { node_id: 9, ignore_goal: false }).await.expect_err("refused");
+    let too_much =
+        client.remove_node(RemoveNodeRequest { node_id: 9, ..Default::default() }).await.expect_err("refused");
     assert_eq!(too_much.message(), "node 9 is not a member");
-    client.replace_node(ReplaceNodeRequest { node_id: 3, replaced_by: 4 }).await.expect("it is accepted");
+    client.replace_node(ReplaceNodeRequest { node_id: 3, replaced_by: 4, force: false }).await.expect("it is accepted");
     let status =
         until(&nodes[0], "node 3 is gone", |now| now.nodes.iter().all(|node| node.node_id != 3) && is_settled(now))
             .await;
@@ -148,14 +149,15 @@ async fn a_node_that_seems_down_is_asked_again_before_a_removal_is_refused() {
 
     // Cut node 2 off from node 1. Node 2 still has a quorum with node 3, but sees node 1 as down.
     second.cut_off(CutOffRequest { nodes: vec![1], millis: 60_000 }).await.expect("cut off");
-    let refused = second.remove_node(RemoveNodeRequest { node_id: 3, ignore_goal: false }).await.expect_err("refused");
+    let refused =
+        second.remove_node(RemoveNodeRequest { node_id: 3, ..Default::default() }).await.expect_err("refused");
     assert_eq!(
         refused.message(),
         "without node 3 the system shard would have the voters 1 (down), 2: no quorum; bring a node back or replace one first"
     );
     second.cut_off(CutOffRequest { nodes: vec![1], millis: 1500 }).await.expect("cut off");
     let note = second
-        .remove_node(RemoveNodeRequest { node_id: 3, ignore_goal: false })
+        .remove_node(RemoveNodeRequest { node_id: 3, ..Default::default() })
         .await
         .expect("it is there again")
         .into_inner()
@@ -219,7 +221,7 @@ async fn removed_nodes_that_return_from_copies_of_their_disks_stop_and_change_no
     for node_id in [3, 2] {
         admin(configs[0].listen.peer)
             .await
-            .remove_node(RemoveNodeRequest { node_id, ignore_goal: false })
+            .remove_node(RemoveNodeRequest { node_id, ..Default::default() })
             .await
             .expect("it is accepted");
         let is_gone = |now: &ClusterStatusResponse| now.nodes.iter().all(|node| node.node_id != node_id);

@@ -14,6 +14,11 @@ pub fn ip(text: &str) -> Result<IpAddr, String> {
     }
 }
 
+/// Returns whether a `host:port` can be reached only from its own machine.
+pub fn is_loopback(text: &str) -> bool {
+    listen(text).is_some_and(|address| address.ip().is_loopback())
+}
+
 /// Parses an address to listen on: `127.0.0.1:7233`, `localhost:7233`, `:7233` for all interfaces as in Go programs, or a port
 /// alone for localhost.
 fn listen(text: &str) -> Option<SocketAddr> {

@@ -38,9 +38,18 @@ pub(super) struct Join {
 }
 
 #[derive(clap::Args)]
+struct Removal {
+    /// Go on although the node is down, and may have the only copy of acknowledged writes.
+    #[arg(long)]
+    force: bool,
+}
+
+#[derive(clap::Args)]
 pub(super) struct Remove {
     /// Id of the node to remove. The id can never be used again.
     node: u64,
+    #[command(flatten)]
+    removal: Removal,
     #[command(flatten)]
     nodes: Nodes,
     #[command(flatten)]
@@ -53,6 +62,8 @@ pub(super) struct Replace {
     old: u64,
     /// Id of the replacement node, which must have joined already.
     new: u64,
+    #[command(flatten)]
+    removal: Removal,
     #[command(flatten)]
     nodes: Nodes,
     #[command(flatten)]
@@ -129,7 +140,7 @@ impl Join {
 
 impl Remove {
     pub(super) async fn run(self, output: Output) -> anyhow::Result<String> {
-        let request = admin::RemoveNodeRequest { node_id: self.node, ignore_goal: false };
+        let request = admin::RemoveNodeRequest { node_id: self.node, ignore_goal: false, force: self.removal.force };
         let begun = report(self.nodes.any().await?.remove_node(request).await, &format!("node {} leaves", self.node))?;
         wait_until_removed(&self.nodes, self.node, &self.waiting, begun, output).await
     }
@@ -138,7 +149,7 @@ impl Remove {
 impl Replace {
     pub(super) async fn run(self, output: Output) -> anyhow::Result<String> {
         let (old, new) = (self.old, self.new);
-        let request = admin::ReplaceNodeRequest { node_id: old, replaced_by: new };
+        let request = admin::ReplaceNodeRequest { node_id: old, replaced_by: new, force: self.removal.force };
         let done = format!("node {old} leaves and node {new} takes its place");
         let begun = report(self.nodes.any().await?.replace_node(request).await, &done)?;
         wait_until_removed(&self.nodes, old, &self.waiting, begun, output).await

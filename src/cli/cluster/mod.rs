@@ -58,7 +58,7 @@ enum Command {
     /// Exit code 2: the cluster is not healthy. A node is down, stopping or lagging, or its disk is full or stalled; a
     /// shard lacks voters or a leader; a replica has stopped, differs or is stuck at a log entry; a link between two nodes
     /// is broken or too slow; the check for a promoted standby fails; writes may be missing, or another cluster may
-    /// accept writes too; or the cluster misses its survival goal.
+    /// accept writes too; the first node of a grown cluster lacks `join`; or the cluster misses its survival goal.
     ///
     /// Quarantined workflows and the age of the backup are shown, but do not affect the exit code.
     Status {

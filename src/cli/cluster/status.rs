@@ -144,7 +144,7 @@ pub(super) fn to_table(status: &ClusterStatusResponse) -> String {
         table(&nodes),
         table(&shards),
         failover::role(status).map(|role| role + "\n").unwrap_or_default() + &survival::summary(status),
-        backup(status) + &archive(status) + &lease(status) + &without_join(status) + &capacity(status),
+        backup(status) + &archive(status) + &lease(status) + &capacity(status),
         quarantined(status),
         problem_list(&problems(status))
     )
@@ -245,17 +245,6 @@ fn replicas(shard: &ShardStatus) -> String {
         }
     };
     shard.replicas.iter().map(one).collect::<Vec<_>>().join(", ")
-}
-
-/// Warns of the node from which a cluster has grown, if only its data directory says that it is a member.
-fn without_join(status: &ClusterStatusResponse) -> String {
-    let found = status.nodes.iter().find(|node| node.names_no_member && status.nodes.len() > 1);
-    found.map_or_else(String::new, |node| {
-        format!(
-            "\nAdd `join` to the configuration of node {}. Without it, the node could found a new cluster if its machine is set up anew.",
-            node.node_id
-        )
-    })
 }
 
 /// Names the nodes that lack `backup.lease`, if others have it.

@@ -11,7 +11,7 @@ use tokio::time::{sleep, Instant};
 use tonic::Status;
 
 use super::service::{refused, AdminService, REQUEST_TIMEOUT};
-use crate::health::problems::last_writes;
+use crate::health::problems::only_copy;
 use crate::membership::{self, Objection, Rows};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -91,14 +91,15 @@ impl AdminService {
     }
 
     pub(super) async fn remove_node(&self, request: admin::RemoveNodeRequest) -> Result<admin::ChangeResponse, Status> {
-        self.remove(request.node_id, None, request.ignore_goal).await
+        self.remove(request, None).await
     }
 
     pub(super) async fn replace_node(
         &self,
         request: admin::ReplaceNodeRequest,
     ) -> Result<admin::ChangeResponse, Status> {
-        self.remove(request.node_id, Some(request.replaced_by), false).await
+        let admin::ReplaceNodeRequest { node_id, replaced_by, force } = request;
+        self.remove(admin::RemoveNodeRequest { node_id, ignore_goal: false, force }, Some(replaced_by)).await
     }
 
     pub(super) async fn drain_node(&self, request: admin::DrainNodeRequest) -> Result<admin::ChangeResponse, Status> {
@@ -192,9 +193,8 @@ impl AdminService {
 
     async fn remove(
         &self,
-        node_id: u64,
+        admin::RemoveNodeRequest { node_id, ignore_goal, force }: admin::RemoveNodeRequest,
         replaced_by: Option<u64>,
-        ignore_goal: bool,
     ) -> Result<admin::ChangeResponse, Status> {
         let check = |rows: &Rows, status: &admin::ClusterStatusResponse| {
             let has_not_joined = rows.members.get(&node_id).is_none_or(|member| member.incarnation.is_empty());
@@ -203,7 +203,8 @@ impl AdminService {
 "node {node_id} has not joined this restored cluster, and may still serve the original: start it with an \
                      empty data directory, or restore again with other `peers`")));
             }
-            if status.nodes.iter().any(|node| node.node_id == node_id && node.entries_in_doubt > 0) {
+            let node = status.nodes.iter().find(|node| node.node_id == node_id);
+            if node.is_some_and(|node| node.entries_in_doubt > 0) {
                 return Err(Objection::Always(format!(
                     "node {node_id} has the only copy of entries in doubt: see docs/repair.md#replaced-entries first"
                 )));
@@ -212,7 +213,13 @@ impl AdminService {
             if !ignore_goal {
                 membership::goal_without(rows, status, node_id)?;
             }
-            let notes = last_writes(status, node_id).into_iter().chain([note]).filter(|note| !note.is_empty());
+            let warning = node.and_then(|node| only_copy(status, node));
+            if let Some(warning) = warning.as_ref().filter(|_| !force) {
+                return Err(Objection::WhileDown(format!(
+                    "{warning}. Start the node if you can, or give such writes up with --force"
+                )));
+            }
+            let notes = warning.into_iter().chain([note]).filter(|note| !note.is_empty());
             Ok(Vec::from_iter(notes).join("; "))
         };
         let note = self.checked(check).await?;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use everstep_base::config::address;
 use everstep_base::quorum::is_majority;
 use proto::everstep::admin::v1::{ClusterStatusResponse, DiskSpeed, NodeStatus, ReplicaStatus, ShardStatus};
 use statemachine::access::RECOVERED;
@@ -79,8 +80,7 @@ pub fn problems(status: &ClusterStatusResponse) -> Vec<String> {
         }));
         problems.extend(node.replicas.iter().filter_map(|replica| failed_entry(id, replica)));
     }
-    problems
-        .extend(only_copy(status).or_else(|| status.nodes.iter().find_map(|node| last_writes(status, node.node_id))));
+    problems.extend(status.nodes.iter().filter_map(|node| only_copy(status, node)));
     problems.extend(long_round_trips(status));
     problems.extend(status.nodes.iter().filter(|node| node.up && !liveness::votes_in_time(node)).map(slow_syncs));
     problems.extend(broken_links(status));
@@ -133,26 +133,25 @@ fn lacking_redundancy(status: &ClusterStatusResponse) -> Vec<String> {
     }
 }
 
-fn only_copy(status: &ClusterStatusResponse) -> Option<String> {
-    let old = status.nodes.iter().find_map(|node| node.rolled_back.first())?;
-    let down = status.nodes.iter().filter(|node| !node.up && node.node_id != *old).map(|node| node.node_id.to_string());
-    let down = down.reduce(|all, next| format!("{all} or {next}"))?;
+/// Warns of a node that is down, if another one may have forgotten what the two had acknowledged.
+pub(crate) fn only_copy(status: &ClusterStatusResponse, node: &NodeStatus) -> Option<String> {
+    let down = (!node.up).then_some(node.node_id)?;
+    let cause = match status.nodes.iter().flat_map(|node| &node.rolled_back).find(|old| **old != down) {
+        Some(old) => format!("node {old} was started from an older image of its disk, so"),
+        None => format!("if the disk of node {} was set back,", restarted_without(status, down)?),
+    };
     Some(format!(
-        "node {old} was started from an older image of its disk, so node {down} may have the only copy of some writes: keep \
-         its data directory, and see docs/repair.md#a-node-has-diverged"
+        "{cause} node {down} may have the only copy of some writes: keep its data directory, and see \
+         docs/repair.md#a-node-has-diverged"
     ))
 }
 
-/// Warns of a node that went down together with another, which has returned with an unchecked disk.
-pub(crate) fn last_writes(status: &ClusterStatusResponse, down: u64) -> Option<String> {
-    status.nodes.iter().find(|node| node.node_id == down && !liveness::responds(node))?;
+/// Returns a node that has run with `down`, and has started with an unchecked disk since the logs of `down` were confirmed.
+fn restarted_without(status: &ClusterStatusResponse, down: u64) -> Option<u64> {
     let uptimes = || status.nodes.iter().flat_map(|node| &node.uptime);
-    let last = *uptimes().filter_map(|uptime| uptime.seen.get(&down)).max()?;
-    let mut starts = uptimes().flat_map(|uptime| &uptime.unchecked_starts);
-    let other = starts
-        .find(|start| start.node_id != down && start.until > last && may_have_forgotten(start, &(last..=last)))?
-        .node_id;
-    Some(format!("if the disk of node {other} was set back, node {down} may have the only copy of some writes: keep its data directory"))
+    let (&last, &confirmed) = uptimes().filter_map(|it| it.seen.get(&down).zip(it.seen_confirmed.get(&down))).max()?;
+    let mut starts = uptimes().flat_map(|uptime| &uptime.unchecked_starts).filter(|start| start.node_id != down);
+    Some(starts.find(|start| start.until > confirmed && may_have_forgotten(start, &(confirmed..=last)))?.node_id)
 }
 
 fn threats_to_writes(node: &NodeStatus, nodes: usize) -> Vec<String> {
@@ -170,10 +169,14 @@ fn threats_to_writes(node: &NodeStatus, nodes: usize) -> Vec<String> {
              stop one of them"
         ));
     }
-    if lacks_member_file && nodes > 1 {
+    // Nodes on one machine lose the member file only together with the whole cluster.
+    if nodes > 1 && (lacks_member_file || (node.names_no_member && !address::is_loopback(&node.peer_address))) {
+        let loss = match lacks_member_file {
+            true => "after the loss of its disk, because it cannot write its member file",
+            false => "if its machine were set up anew",
+        };
         threats.push(format!(
-            "node {id} cannot write its member file, so it would found another cluster after the loss of its disk: add `join` \
-             to its configuration"
+            "node {id} would found another cluster {loss}: add `join` to its configuration, and restart it once this is the only problem"
         ));
     }
     threats
@@ -288,8 +291,9 @@ pub(crate) fn shard_name(shard: u32) -> String {
 
 #[cfg(test)]
 mod tests {
-    use proto::everstep::admin::v1::{FollowerStatus, RoundTrip, ShardReplica};
+    use proto::everstep::admin::v1::{FollowerStatus, RoundTrip, ShardReplica, UncheckedStart, Uptime};
     use statemachine::standby::Stage;
+    use statemachine::time::MINUTE;
 
     use super::*;
 
@@ -351,6 +355,31 @@ mod tests {
         status.nodes[1] = NodeStatus { entries_in_doubt: 4, foreign_caller: 1, lacks_member_file: true, ..node(2) };
         let found = problems(&status).concat();
         assert!(["entries (4)", "node 1 of another cluster", "member file"].iter().all(|part| found.contains(part)));
+    }
+
+    #[test]
+    fn the_first_node_needs_join_once_it_has_members_on_other_machines() {
+        for (nodes, address, expected) in [(3, "10.0.0.1:1", 1), (3, "localhost:1", 0), (1, "10.0.0.1:1", 0)] {
+            let mut status = healthy(nodes);
+            (status.nodes[0].names_no_member, status.nodes[0].peer_address) = (true, address.into());
+            assert_eq!(problems(&status).len(), expected, "{nodes} nodes, {address}");
+        }
+    }
+
+    #[test]
+    fn a_node_may_have_the_only_copy_until_its_logs_are_confirmed() {
+        let is_warned_of = |(confirmed, seen): (i64, i64)| {
+            let mut status = healthy(3);
+            status.nodes[2].up = false;
+            status.nodes[0].uptime = Some(Uptime {
+                seen: [(3, seen * MINUTE)].into(),
+                seen_confirmed: [(3, confirmed * MINUTE)].into(),
+                unchecked_starts: vec![UncheckedStart { node_id: 2, from: 10 * MINUTE, until: 15 * MINUTE }],
+                ..Default::default()
+            });
+            only_copy(&status, &status.nodes[2]).is_some()
+        };
+        assert_eq!([(5, 5), (10, 10), (10, 20), (0, 90), (20, 20)].map(is_warned_of), [false, true, true, true, false]);
     }
 
     #[test]

@@ -63,6 +63,9 @@ pub(crate) fn stored(directory: &Path) -> Result<Uptime, StoreError> {
 }
 
 fn restarted(mut uptime: Uptime, now: i64) -> Uptime {
+    if uptime.downtimes.is_empty() {
+        uptime.confirmed = now;
+    }
     uptime.downtimes.insert(0, Downtime { from: uptime.written, until: now.max(uptime.written) });
     uptime.downtimes.truncate(DOWNTIMES_MAX);
     uptime
@@ -165,13 +168,23 @@ impl Server {
             others.retain(|node, _| is_member(node));
             own.seen.retain(|node, _| is_member(node));
             own.seen.extend(others.iter().map(|(node, uptime)| (*node, uptime.written)));
+            own.seen_confirmed.retain(|node, _| is_member(node));
+            own.seen_confirmed.extend(others.iter().map(|(node, uptime)| (*node, uptime.confirmed)));
             own.doubts_log &= !is_confirmed;
             own.clone()
         };
         let started = next.downtimes.first().map_or(0, |down| down.until);
         next.written = crate::now().max(next.written).max(started) + 1;
+        if self.entries_in_doubt() > 0 {
+            next.confirmed = 0;
+        } else if is_confirmed && self.alarms.borrow().leaderless_shards().is_empty() {
+            next.confirmed = next.written;
+        }
         match self.write_note(Note::Uptime, hex::encode(next.encode_to_vec())).await {
-            Ok(()) => self.uptimes.own.lock().written = next.written,
+            Ok(()) => {
+                let mut own = self.uptimes.own.lock();
+                (own.written, own.confirmed) = (next.written, next.confirmed);
+            }
             Err(error) => tracing::debug!(%error, "cannot record that this node runs"),
         }
         if !self.metadata.names_no_member || !next.seen.is_empty() {

@@ -166,7 +166,7 @@ async fn check_admission(
     let greet = || super::greet(server, &plan.cluster_id, &addresses);
     // Compare clocks before this node can lead a shard with data, because a leader's clock sets the shard's time.
     let (mut admission, ()) = tokio::join!(greet(), super::compare_clocks(server, &plan.join));
-    founding::listen_for_members(server, plan, is_new).await?;
+    founding::listen_for_members(server, plan).await?;
     if is_new && plan.join.is_empty() {
         admission = founding::wait_until_recorded(server, plan, &addresses).await?;
     }

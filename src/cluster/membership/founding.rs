@@ -11,10 +11,10 @@
 //! too, so the node also listens for a call from another member.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
+use everstep_base::config::address::is_loopback;
 use everstep_base::simulation::{self, Safeguard};
 use everstep_base::telemetry::throttle::Throttle;
 use everstep_storage::identity::Note;
@@ -125,12 +125,10 @@ pub(super) async fn wait_until_recorded(
     }
 }
 
-/// Gives the members of an earlier cluster time to call a node that would run alone. A first start on a loopback address
-/// does not wait, so that development servers start at once.
-pub(super) async fn listen_for_members(server: &Server, plan: &Bootstrap, is_new: bool) -> Result<(), BootstrapError> {
-    let is_local =
-        server.metadata.node.peer_address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback());
-    let must_listen = (is_new && !is_local) || Note::Called.read(&plan.data_dir)?.is_some();
+/// Gives the members of an earlier cluster time to call a node that would run alone, whose whole machine may have been set up
+/// anew or set back. A node on a loopback address does not wait, so that development servers start at once.
+pub(super) async fn listen_for_members(server: &Server, plan: &Bootstrap) -> Result<(), BootstrapError> {
+    let must_listen = !is_loopback(&server.metadata.node.peer_address) || Note::Called.read(&plan.data_dir)?.is_some();
     if must_listen && plan.join.is_empty() && server.directory.peers.addresses().count() == 0 {
         sleep(LISTEN_FOR).await;
     }

@@ -64,12 +64,13 @@ pub async fn serving(nodes: &[u64]) -> Vec<u64> {
 }
 
 /// Starts the nodes that are down, and waits until all serve and the status has no problem. The operator knows that no
-/// disk was set back.
+/// disk was set back, and does not give the first node `join`.
 pub async fn bring_up(site: &Site) {
     eventually(90, "progress", async || {
         site.start_all().await;
         crate::checks::no_node_has_exited(site);
-        let status = status(pick(&site.nodes)).await?;
+        let mut status = status(pick(&site.nodes)).await?;
+        status.nodes.iter_mut().for_each(|node| node.names_no_member = false);
         for node in status.nodes.iter().filter(|node| node.entries_in_doubt > 0) {
             world::count("disarmed alarms");
             within(5, admin(node.node_id).disarm(DisarmRequest { entries: node.entries_in_doubt })).await.ok();
@@ -81,7 +82,7 @@ pub async fn bring_up(site: &Site) {
     .await;
 }
 
-/// Starts a new node, and has it take the place of `old`.
+/// Starts a new node, and has it take the place of `old`, whose data the operator gives up.
 pub async fn replace(site: &mut Site, old: u64) {
     let new = site.nodes.iter().max().expect("there are nodes") + 1;
     world::note(format!("n{new} replaces n{old}"));
@@ -90,7 +91,7 @@ pub async fn replace(site: &mut Site, old: u64) {
     site.nodes.push(new);
     site.start_all().await;
     eventually(120, "progress", async || {
-        let request = ReplaceNodeRequest { node_id: old, replaced_by: new };
+        let request = ReplaceNodeRequest { node_id: old, replaced_by: new, force: true };
         within(20, admin(pick(&site.nodes)).replace_node(request)).await.map_err(|error| error.message().to_owned())
     })
     .await;

@@ -49,7 +49,7 @@ fn a_write_acknowledged_just_before_a_crash_outlasts_an_old_image() {
 
 #[test]
 fn the_only_copy_of_a_forgotten_write_is_kept_and_reported() {
-    passes(&["37"], "faults");
+    passes(&["37"], "refused removals");
     passes(&["87"], "refused starts");
 }
 

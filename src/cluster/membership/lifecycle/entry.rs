@@ -62,8 +62,13 @@ async fn vacate(neighbours: &Neighbours, address: &str) -> Result<(), Status> {
         let refused = |status: Status| {
             Status::unavailable(format!("node {node_id} had this address and cannot be removed: {}", status.message()))
         };
-        admin.remove_node(RemoveNodeRequest { node_id, ignore_goal: true }).await.map_err(refused)?;
-        tracing::warn!(node = node_id, "removing the node that had this address, because its data is lost");
+        let removed =
+            admin.remove_node(RemoveNodeRequest { node_id, ignore_goal: true, force: true }).await.map_err(refused)?;
+        tracing::warn!(
+            node = node_id,
+            note = removed.get_ref().note,
+            "removing the node that had this address, because its data is lost"
+        );
     }
     Err(Status::unavailable(format!("node {node_id} had this address and is leaving")))
 }

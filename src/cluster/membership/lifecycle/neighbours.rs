@@ -1,9 +1,9 @@
 //! A client for the nodes listed in `join` or `peers`. It works before this node has a node id or any data.
 
 use std::io::ErrorKind;
-use std::net::SocketAddr;
 use std::time::Duration;
 
+use everstep_base::config::address::is_loopback;
 use everstep_base::config::Config;
 use everstep_base::tls::Connector;
 use everstep_base::transport;
@@ -57,9 +57,7 @@ impl Neighbours {
 
     /// Returns true if nothing listens at a loopback address. Elsewhere a refusal proves nothing: it may come from a firewall.
     pub(crate) async fn is_stopped(&self, address: &str) -> bool {
-        let is_local =
-            address.starts_with("localhost:") || address.parse::<SocketAddr>().is_ok_and(|it| it.ip().is_loopback());
-        let (true, Ok(uri)) = (is_local, format!("http://{address}").parse()) else { return false };
+        let (true, Ok(uri)) = (is_loopback(address), format!("http://{address}").parse()) else { return false };
         let opened = timeout(ANSWER_TIMEOUT, transport::tcp()(uri)).await;
         matches!(opened, Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused)
     }

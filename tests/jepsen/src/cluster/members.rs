@@ -40,18 +40,18 @@ impl Cluster {
 
     /// Replaces the member `old` with `new` permanently. If the old node is running, it exits by itself.
     pub async fn replace(&self, old: u64, new: u64) -> anyhow::Result<()> {
-        self.ask(
-            |mut admin| async move { admin.replace_node(ReplaceNodeRequest { node_id: old, replaced_by: new }).await },
-        )
+        self.ask(|mut admin| async move {
+            admin.replace_node(ReplaceNodeRequest { node_id: old, replaced_by: new, force: true }).await
+        })
         .await?;
         self.gone(old).await
     }
 
     /// Removes a member permanently, without a replacement.
     pub async fn remove(&self, old: u64) -> anyhow::Result<()> {
-        self.ask(
-            |mut admin| async move { admin.remove_node(RemoveNodeRequest { node_id: old, ignore_goal: false }).await },
-        )
+        self.ask(|mut admin| async move {
+            admin.remove_node(RemoveNodeRequest { node_id: old, ..Default::default() }).await
+        })
         .await?;
         self.gone(old).await
     }

@@ -98,7 +98,7 @@ async fn change_under_faults(mut site: Site, lengths: &[u64]) {
         match change {
             1 => set_replicas(&site, pick(&[Replicas::All, Replicas::Voters])).await,
             2 if site.nodes.len() > 3 => {
-                let request = RemoveNodeRequest { node_id: pick(&site.nodes), ignore_goal: false };
+                let request = RemoveNodeRequest { node_id: pick(&site.nodes), ..Default::default() };
                 if within(20, admin(site.nodes[0]).remove_node(request)).await.is_ok() {
                     world::count("removals");
                     site.nodes.retain(|node| *node != request.node_id);

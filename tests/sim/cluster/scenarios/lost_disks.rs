@@ -5,6 +5,7 @@ use std::time::Duration;
 use everstep_cluster::Recovery;
 use everstep_storage::truncated;
 use futures::future::join_all;
+use proto::everstep::admin::v1::RemoveNodeRequest;
 use tokio::time::{sleep, timeout};
 
 use crate::faults::Fault;
@@ -73,6 +74,10 @@ pub async fn emptied_first_node() {
         machines::copy_at_rest(&data_dir(1), &image);
     }
     bring_up(&site).await;
+    let said = operator::status(2).await.map(|status| everstep_cluster::problems(&status).concat());
+    require(said.as_ref().is_ok_and(|said| said.contains("add `join`")), "truth", || {
+        format!("the status says {said:?}")
+    });
     let load = Load::start(&site.nodes, 300);
     let are_all_down = percent(50);
     seconds(2).await;
@@ -165,12 +170,25 @@ async fn replaced_only_copy() {
     for node in [2, 3] {
         site.start(node).await;
     }
+    seconds(10).await;
+    stays_a_member(1, [2, 3]).await;
     operator::replace(&mut site, 1).await;
     bring_up(&site).await;
     site.start(1).await;
     seconds(10).await;
     world::count("replaced nodes that returned");
     require(exit_of(1).is_some_and(|why| why.contains("only copy")), "safety", || format!("n1 says {:?}", exit_of(1)));
+}
+
+/// Requires that the others refuse to remove a node that is down with the only copy of a write, if they can work without it.
+async fn stays_a_member(node_id: u64, others: [u64; 2]) {
+    if others.into_iter().all(machines::is_running) {
+        let request = RemoveNodeRequest { node_id, ..Default::default() };
+        let answer = operator::within(20, operator::admin(pick(&others)).remove_node(request)).await;
+        let is_refused = answer.as_ref().is_err_and(|error| error.message().contains("only copy"));
+        require(is_refused, "safety", || format!("the removal of n{node_id} is answered with {answer:?}"));
+        world::count("refused removals");
+    }
 }
 
 /// A leader loses power just after it has acknowledged a write, and the only follower with that write is set back.
@@ -199,6 +217,7 @@ pub async fn last_write_set_back() {
     require(said.as_ref().is_ok_and(|said| said.contains("only copy")), "truth", || {
         format!("the status says {said:?}")
     });
+    stays_a_member(leader, [follower, absent]).await;
     if percent(50) {
         faults::inject([faults::crash(follower)]).await;
     }
@@ -234,6 +253,7 @@ pub async fn last_write_forgotten(crash: fn(u64) -> Fault) {
     // With load, the returning node may need a snapshot.
     load.pause.set(pick(&[0, 200]));
     seconds(15).await;
+    stays_a_member(keeper, [forgetful, absent]).await;
     site.start(keeper).await;
     seconds(10).await;
     if crash(forgetful) == Fault::Killed(forgetful) {
@@ -250,7 +270,10 @@ pub async fn last_write_forgotten(crash: fn(u64) -> Fault) {
     let has_stopped = exit_of(keeper).is_some_and(|why| why.contains("only copy"));
     require(is_kept || has_stopped, "safety", || "the only copy of the last write is gone".into());
     if !has_stopped {
-        faults::inject([keeper, forgetful].map(faults::crash)).await;
+        faults::inject([faults::crash(keeper)]).await;
+        seconds(10).await;
+        stays_a_member(keeper, [forgetful, absent]).await;
+        faults::inject([faults::crash(forgetful)]).await;
         faults::heal();
         site.start_all().await;
         seconds(10).await;
