@@ -10,11 +10,15 @@ use statemachine::workflow::close::SERVER_IDENTITY;
 use super::time_of;
 
 const SCHEDULER_IDENTITY: &str = "temporal-scheduler-";
+/// Temporal closes many children at once in a workflow of its own.
+const CLOSE_POLICY_IDENTITY: &str = "temporal-sys-parent-close-policy-workflow";
 
 /// Returns whether only a worker or a client can have caused an event. A server without either still fires timers, passes
 /// messages between workflows, and starts retries, children and scheduled workflows.
 pub fn is_from_outside(event: &HistoryEvent) -> bool {
-    let is_client = |identity: &str| identity != SERVER_IDENTITY && !identity.starts_with(SCHEDULER_IDENTITY);
+    let is_client = |identity: &str| {
+        ![SERVER_IDENTITY, CLOSE_POLICY_IDENTITY].contains(&identity) && !identity.starts_with(SCHEDULER_IDENTITY)
+    };
     match &event.attributes {
         Some(A::WorkflowExecutionStartedEventAttributes(a)) => {
             a.parent_workflow_execution.is_none() && a.continued_execution_run_id.is_empty() && is_client(&a.identity)

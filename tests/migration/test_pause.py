@@ -202,6 +202,24 @@ async def verify_doubts_a_workflow_that_has_timed_out_without_workers(source, co
     assert "close to the hand-over" in await doubt(commands)
 
 
+async def verify_doubts_a_schedule_that_was_ended_on_temporal(source, commands):
+    schedule = await create_schedule(source, "one", Overlap.SKIP, timedelta(seconds=10))
+    await commands.run("import finish")
+    await schedule.pause(note="too late")
+    assert "a user has paused it" in await doubt(commands)
+    await schedule.delete()
+    assert "deleted at the source" in await doubt(commands)
+
+
+async def verify_doubts_an_activity_that_was_paused_on_temporal(source, commands):
+    await let_activity_wait(source)
+    await commands.run("import finish")
+    await source.workflow_service.pause_activity(
+        api.PauseActivityRequest(namespace=source.namespace, execution={"workflow_id": "order"}, id="1")
+    )
+    assert "on one side only" in await doubt(commands)
+
+
 async def verify_doubts_a_workflow_that_was_deleted_on_temporal(source, commands):
     await let_activity_wait(source)
     await commands.run("import finish")
@@ -213,6 +231,8 @@ async def verify_doubts_a_workflow_that_was_deleted_on_temporal(source, commands
         return not await has_workflows(source)
 
     await eventually(is_deleted)
+    target = await Client.connect(commands.own.address, namespace=source.namespace)
+    await target.get_workflow_handle("order").terminate()
     assert "deleted at the source" in await doubt(commands)
 
 
@@ -296,6 +316,8 @@ def test_an_import_neither_doubles_nor_loses_activities_or_times(tmp_path):
         verify_doubts_an_attempt_that_is_retried_without_its_result,
         verify_doubts_a_workflow_that_has_timed_out_without_workers,
         verify_doubts_a_workflow_that_was_deleted_on_temporal,
+        verify_doubts_a_schedule_that_was_ended_on_temporal,
+        verify_doubts_an_activity_that_was_paused_on_temporal,
         verify_accepts_an_attempt_that_has_failed_at_the_target,
         a_waiting_backfill_is_not_taken_for_a_skipped_time,
         an_update_during_the_pause_loses_no_time,

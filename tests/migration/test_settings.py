@@ -84,3 +84,5 @@ async def move_out(temporal, cluster):
     await commands.run("export verify")
     temporal.cli("operator nexus endpoint delete --name pay")
     assert "does not have it" in json.dumps(await commands.run("export verify", code=1))
+    await commands.run("export undo", "--force", "--yes")
+    assert "both may be serving" in json.dumps(await commands.run("export verify", code=1))

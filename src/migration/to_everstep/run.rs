@@ -146,16 +146,16 @@ impl Copier {
         read.references = References::of(run);
         read.names.add_queue(&run.info.task_queue);
         read.names.add_attributes(run.info.search_attributes.as_ref());
-        let mut worked = vec![run.rest.pending_workflow_task.and_then(|task| task.started_time)];
+        let mut worked = time_of(run.rest.pending_workflow_task.and_then(|task| task.started_time));
         if run.is_open() {
             read.queues.add(TaskQueueType::Workflow, &run.info.task_queue);
             for activity in &run.rest.pending_activities {
                 let queue = activity.activity_options.as_ref().and_then(|options| options.task_queue.as_ref());
                 read.add_activity_queues(queue.map(|queue| &queue.name));
-                worked.extend([activity.last_started_time, activity.last_heartbeat_time]);
+                worked = worked.max(attempts::last_use(activity));
             }
         }
-        read.is_in_use = self.quiet_since.is_some_and(|since| worked.into_iter().any(|time| time_of(time) > since));
+        read.is_in_use = self.quiet_since.is_some_and(|since| worked > since);
         read
     }
 

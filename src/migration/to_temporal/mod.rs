@@ -53,12 +53,12 @@ pub(super) struct Created {
     target: Target,
     copied_until: i64,
     pub cut: Option<i64>,
-    is_finished: bool,
+    pub is_finished: bool,
 }
 
 impl Created {
     /// Returns the number under which the source knows this copy.
-    fn successor(&self) -> i64 {
+    pub fn successor(&self) -> i64 {
         let hash = blake3::hash(self.target.namespace_id.as_bytes());
         hash.as_bytes().first_chunk().map_or(1, |first| i64::from_be_bytes(*first) | 1)
     }

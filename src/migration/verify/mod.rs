@@ -3,6 +3,8 @@
 //! Before the hand-over, the target must equal the source. After it, both sides go their own ways, so the events that were
 //! moved must be equal, and the source must have no later event that a worker or a client has caused.
 
+mod namespace;
+mod standalone;
 mod timeouts;
 
 use std::collections::{BTreeMap, HashSet};
@@ -10,29 +12,24 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use futures::{Stream, StreamExt, TryStreamExt};
-use proto::everstep::deployment::v1::Import;
-use proto::everstep::migration::v1::{standalone::Kind as Rows, StandaloneRef};
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::enums::v1::EventType;
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::HistoryEvent;
-use proto::temporal::api::schedule::v1::schedule_action::Action;
+use proto::temporal::api::workflow::v1::PendingActivityInfo;
 use statemachine::migration::fill_in;
-use statemachine::migration::standalone::identify;
 use statemachine::state::migration::Stage;
 use statemachine::time::nanos_or_zero;
 
 use super::progress::Progress;
 use super::report::{Problem, Report};
 use super::runs::{self, Described};
-use super::schedules::{self, given_up, Schedule};
 use super::server::Failed;
-use super::{
-    attempts, callbacks, endpoints, events, fence, now, owner, settings, standalone, time_of, to_temporal, Migration,
-};
+use super::{attempts, callbacks, events, now, rfc3339, schedules, settings, time_of, to_temporal, Migration};
 use crate::references::References;
 use crate::settings::Names;
 
+const DELETED: &str = "it has gone on at the target, but was deleted at the source";
 const OWED_CALLBACK: &str = "only the source delivers its callback, which has not arrived yet";
 
 /// How far the migration has come.
@@ -78,12 +75,12 @@ pub async fn all(migration: &Arc<Migration>, allow_uncertain: bool) -> anyhow::R
         }
     }
     if target.is_everstep() {
-        compare_standalone(migration, phase, &mut pass.met.names, &mut report).await?;
-        check_owner(migration, phase, &mut report).await?;
+        standalone::compare(migration, phase, &mut pass.met.names, &mut report).await?;
     } else if phase != Phase::CopyingClosed {
-        standalone::report_unmoved(source, &mut report).await?;
+        crate::standalone::report_unmoved(source, &mut report).await?;
     }
-    compare_the_rest(migration, phase, pass.met.names, &mut report).await?;
+    namespace::check_owner(migration, phase, &mut report).await?;
+    namespace::compare(migration, phase, pass.met.names, &mut report).await?;
     settings::report_denied(source, &mut report);
     let covered = crate::references::covered(source, &mut report);
     let rest = match phase {
@@ -102,31 +99,6 @@ pub async fn all(migration: &Arc<Migration>, allow_uncertain: bool) -> anyhow::R
     Ok(Report { ok: report.ok || (are_all_uncertain && allow_uncertain), ..report })
 }
 
-/// Reports a source that is closed before the hand-over to an Everstep cluster, or open after it.
-async fn check_owner(migration: &Migration, phase: Phase, report: &mut Report) -> anyhow::Result<()> {
-    let (source, epoch) =
-        (&migration.source, migration.target.migration().await?.namespace.unwrap_or_default().import_epoch);
-    let of_namespace = |reason| Problem::new("namespace", &source.namespace, reason);
-    if phase == Phase::Copying {
-        if owner::successor(source).await? == Some(epoch) {
-            report.problem(of_namespace(
-                "`finish` has begun, but not ended, so neither side may serve: run it again, or `undo`",
-            ));
-        }
-    } else if !owner::may_take_over(migration, epoch).await? {
-        report.problem(of_namespace("the source was reopened or has another target: both may be serving"));
-    } else {
-        for queue in fence::lifted(source).await? {
-            report.problem(Problem::new(
-                "task queue",
-                &queue,
-                "it has no rate limit of 0 at the source, which can run moved activities",
-            ));
-        }
-    }
-    Ok(())
-}
-
 /// What the compared runs refer to.
 #[derive(Default)]
 struct Met {
@@ -136,13 +108,13 @@ struct Met {
 }
 
 impl Met {
-    fn of(original: &Described, copy: Option<&Described>, history: &[HistoryEvent]) -> Self {
+    fn of(original: &Described, has_gone_on: bool, history: &[HistoryEvent]) -> Self {
         let (mut references, mut names) = (References::of(original), Names::default());
         references.add_events(original, history);
         names.add_attributes(original.info.search_attributes.as_ref());
         names.add_queue(&original.info.task_queue);
         history.iter().filter_map(events::activity_queue).for_each(|queue| names.add_queue(queue));
-        Self { references, names, is_open: original.is_open() || copy.is_some_and(Described::is_open) }
+        Self { references, names, is_open: original.is_open() || has_gone_on }
     }
 }
 
@@ -150,7 +122,7 @@ struct Pass<'p> {
     migration: &'p Arc<Migration>,
     phase: Phase,
     progress: Progress,
-    /// The ids of the compared runs that are open on either side.
+    /// The ids of the compared runs that are open on either side, or were at the hand-over.
     open: HashSet<String>,
     met: Met,
 }
@@ -190,7 +162,11 @@ impl Pass<'_> {
     async fn compare_unlisted(&mut self, began: i64, report: &mut Report) -> anyhow::Result<()> {
         let (source, target) = (&self.migration.source, &self.migration.target);
         let cut = if let Phase::Finished(cut) = self.phase { cut } else { i64::MAX };
-        let copies = runs::listed(target, target.open_runs_query().await?).try_filter_map(|info| {
+        let mut query = target.open_runs_query().await?.to_owned();
+        if let Phase::Finished(cut) = self.phase {
+            query += &format!(" OR (StartTime <= '{0}' AND CloseTime > '{0}')", rfc3339(cut));
+        }
+        let copies = runs::listed(target, &query).try_filter_map(|info| {
             let run = Some(runs::execution(&info))
                 .filter(|run| time_of(info.start_time) <= cut && !self.open.contains(&run.run_id));
             std::future::ready(Ok(run))
@@ -251,7 +227,7 @@ async fn compare_run(
     let Some(history) = runs::history(source, run, original.info.history_length).await? else {
         return Ok(Verdict::Skipped);
     };
-    *met = Met::of(&original, copy.as_ref(), &history);
+    *met = Met::of(&original, copy.as_ref().is_some_and(|copy| has_gone_on(phase, copy)), &history);
     let moved = match phase {
         _ if copy.is_none() => 0,
         Phase::Copying | Phase::Finished(_) => {
@@ -298,7 +274,8 @@ async fn compare_run(
     if is_handed_over && owes_callback && (original.is_open() || later.is_empty()) {
         return Ok(Verdict::Differs(OWED_CALLBACK.into()));
     }
-    let equal = both.doubt().map_or(Verdict::Equal, Verdict::Uncertain);
+    let equal =
+        both.doubt().or_else(|| changed_activity(phase, &original, &copy)).map_or(Verdict::Equal, Verdict::Uncertain);
     let is_at_rest = !is_handed_over || (!original.is_open() && later.is_empty());
     Ok(is_at_rest
         .then(|| difference(&original, &copy, migration.target.is_everstep()))
@@ -318,83 +295,53 @@ fn history_difference(
     Some(format!("event {} differs", at + 1))
 }
 
+/// Returns whether a copy is open, or has closed since the hand-over.
+fn has_gone_on(phase: Phase, copy: &Described) -> bool {
+    copy.is_open() || matches!(phase, Phase::Finished(cut) if time_of(copy.info.close_time) > cut)
+}
+
 fn without_original(phase: Phase, copy: Option<Described>) -> Verdict {
     match (phase, copy) {
-        (Phase::Finished(cut), Some(copy)) if copy.is_open() && time_of(copy.info.start_time) <= cut => {
-            Verdict::Uncertain(
-                "it goes on at the target, but was deleted at the source, by a client or after its retention",
-            )
+        (Phase::Finished(cut), Some(copy)) if time_of(copy.info.start_time) <= cut && has_gone_on(phase, &copy) => {
+            Verdict::Uncertain(DELETED)
         }
         _ => Verdict::Skipped,
     }
 }
 
+/// Notices a pause of an activity, or a change of its options, since the hand-over. Neither writes an event.
+fn changed_activity(phase: Phase, original: &Described, copy: &Described) -> Option<&'static str> {
+    let Phase::Finished(cut) = phase else { return None };
+    let options = |of: &PendingActivityInfo| {
+        let it = of.activity_options.clone()?;
+        let timeouts = [
+            it.schedule_to_close_timeout,
+            it.schedule_to_start_timeout,
+            it.start_to_close_timeout,
+            it.heartbeat_timeout,
+        ];
+        let attempts = it.retry_policy.unwrap_or_default().maximum_attempts;
+        Some((
+            it.task_queue.unwrap_or_default().name,
+            timeouts.map(|timeout| nanos_or_zero(timeout.as_ref())),
+            attempts,
+        ))
+    };
+    let copies = BTreeMap::from_iter(copy.rest.pending_activities.iter().map(|it| (&it.activity_id, it)));
+    let has_changed = original.is_open()
+        && original.rest.pending_activities.iter().any(|it| {
+            let differs = |copy: &&PendingActivityInfo| {
+                it.paused != copy.paused || options(it).is_some_and(|own| Some(own) != options(copy))
+            };
+            it.pause_info.as_ref().is_some_and(|pause| time_of(pause.pause_time) > cut)
+                || copies.get(&it.activity_id).is_some_and(differs)
+        });
+    has_changed.then_some("an activity was paused, unpaused or changed on one side only")
+}
+
 fn has_expired(migration: &Migration, close_time: i64) -> bool {
     let retention = migration.namespace.config.as_ref().and_then(|config| config.workflow_execution_retention_ttl);
     close_time != 0 && close_time.saturating_add(nanos_or_zero(retention.as_ref())) <= now()
-}
-
-async fn compare_standalone(
-    migration: &Migration,
-    phase: Phase,
-    names: &mut Names,
-    report: &mut Report,
-) -> anyhow::Result<()> {
-    standalone::note_hidden(&migration.source, report).await?;
-    for kind in standalone::KINDS {
-        let verdicts = standalone::listed(&migration.source, kind, "").map_ok(|(named, _)| async move {
-            let mut met = Names::default();
-            match compare_one_standalone(migration, phase, &named, &mut met).await {
-                Err(failed) if failed.is_about_item() => Ok((Verdict::Differs(failed.to_string()), named, met)),
-                verdict => Ok((verdict?, named, met)),
-            }
-        });
-        let mut verdicts = std::pin::pin!(verdicts.try_buffer_unordered(standalone::CONCURRENCY));
-        while let Some((verdict, named, met)) = verdicts.try_next().await? {
-            names.merge(met);
-            match verdict {
-                Verdict::Equal => report.count(standalone::names(kind).1, 1),
-                Verdict::Uncertain(why) => report.uncertain(standalone::problem(&named, why)),
-                Verdict::Skipped => {}
-                Verdict::Differs(how) => report.problem(standalone::problem(&named, how)),
-            }
-        }
-    }
-    Ok(())
-}
-
-async fn compare_one_standalone(
-    migration: &Migration,
-    phase: Phase,
-    named: &StandaloneRef,
-    met: &mut Names,
-) -> Result<Verdict, Failed> {
-    let Some(original) = standalone::read(&migration.source, named).await? else { return Ok(Verdict::Skipped) };
-    if let Some(Rows::Activity(rows)) = &original.kind {
-        rows.activity.iter().for_each(|attempt| met.add_queue(&attempt.task_queue));
-    }
-    let close_time = identify(&original).map_or(0, |(_, time)| time);
-    let Some(copy) = standalone::read(&migration.target, named).await? else {
-        let lacking = || Verdict::Differs("the target does not have it".into());
-        return Ok(if has_expired(migration, close_time) { Verdict::Skipped } else { lacking() });
-    };
-    let is_equal = standalone::essence(&original) == standalone::essence(&copy);
-    let is_used_late = |cut| {
-        // The requests that an Everstep source had admitted end after the last pass has begun.
-        let is_late = !migration.source.is_everstep() && standalone::last_use(&original) > cut;
-        is_late || (standalone::is_canceled(&original) && !standalone::is_canceled(&copy))
-    };
-    let owes_callback = callbacks::of_standalone(&original).iter().any(|row| callbacks::is_due(row.state()));
-    let fate = || timeouts::of_standalone(migration, phase, &original, &copy).unwrap_or(Verdict::Equal);
-    Ok(match phase {
-        Phase::Finished(_) if is_equal && owes_callback => Verdict::Differs(OWED_CALLBACK.into()),
-        Phase::Finished(cut) if is_used_late(cut) => {
-            Verdict::Differs("it was used at the source after the hand-over".into())
-        }
-        _ if is_equal => fate(),
-        Phase::Finished(cut) if close_time == 0 || close_time > cut => fate(),
-        _ => Verdict::Differs("it differs".into()),
-    })
 }
 
 /// Removes from an event what a server chooses for itself.
@@ -440,84 +387,4 @@ fn difference(original: &Described, copy: &Described, keeps_attempts: bool) -> O
         ("state of pending activities", activities(original) == activities(copy)),
     ];
     parts.into_iter().find(|(_, is_equal)| !is_equal).map(|(what, _)| what)
-}
-
-/// Compares search attributes, endpoints, schedules, worker deployments and the limits of task queues. After the hand-over they may
-/// have been changed at the target, so most only have to exist.
-async fn compare_the_rest(
-    migration: &Migration,
-    phase: Phase,
-    mut met: Names,
-    report: &mut Report,
-) -> anyhow::Result<()> {
-    let (source, target) = (&migration.source, &migration.target);
-    let present = settings::search_attributes(target).await?.unwrap_or_default();
-    for (name, kind) in settings::search_attributes(source).await?.unwrap_or_default() {
-        if present.get(&name) != Some(&kind) {
-            report.problem(Problem::new("search attribute", &name, "the target lacks it, or has it with another type"));
-        }
-    }
-    if phase == Phase::CopyingClosed {
-        report.note("only closed runs and search attributes were compared, because `finish` moves the rest");
-        return Ok(());
-    }
-    endpoints::verify(migration, phase != Phase::Copying, report).await?;
-    let given_up = if phase == Phase::Copying { Default::default() } else { given_up::recorded(target).await? };
-    for id in schedules::ids(source).await? {
-        let Some(original) = schedules::describe(source, &id).await? else { continue };
-        met.add_queue(original.task_queue());
-        match schedules::describe(target, &id).await? {
-            None => report.problem(Problem::new("schedule", &id, "the target does not have it")),
-            Some(copy) if phase == Phase::Copying && essence(&copy) != essence(&original) => {
-                report.problem(Problem::new("schedule", &id, "it differs"))
-            }
-            Some(_) if phase != Phase::Copying && !original.is_paused() => {
-                report.problem(Problem::new("schedule", &id, "it is running at the source too"));
-            }
-            Some(_) if matches!(phase, Phase::Finished(cut) | Phase::Cut(cut) if time_of(original.info().update_time) > cut) =>
-            {
-                report.problem(Problem::new("schedule", &id, "it was updated at the source after the hand-over"));
-            }
-            Some(_) if given_up.contains(&id) => report.problem(given_up::problem(&id)),
-            Some(_) if matches!(phase, Phase::Finished(cut) if schedules::has_late_actions(source, &id, &original, cut).await?) =>
-            {
-                report.problem(Problem::new("schedule", &id, "the target lacks a trigger or a backfill"));
-            }
-            Some(_) => report.count("schedules", 1),
-        }
-    }
-    for name in settings::deployment_names(source).await? {
-        let (original, copy) = (settings::deployment(source, &name).await?, settings::deployment(target, &name).await?);
-        met.add_deployment(&original);
-        let routing = |of: Import| of.info.map(|info| info.routing_config.unwrap_or_default());
-        match (routing(original), routing(copy)) {
-            (Some(original), None)
-                if migration.target.is_everstep() || original.current_deployment_version.is_some() =>
-            {
-                report.problem(Problem::new("worker deployment", &name, "the target does not have it"));
-            }
-            (Some(original), Some(copy)) if phase == Phase::Copying && original != copy => {
-                report.problem(Problem::new("worker deployment", &name, "its routing differs"));
-            }
-            _ => report.count("worker_deployments", 1),
-        }
-    }
-    for queue in settings::queues_with_other_limits(migration, met, report).await? {
-        let problem = Problem::new("task queue", &queue, "the target has other limits or weights than the source");
-        if phase == Phase::Copying {
-            report.problem(problem)
-        } else {
-            report.uncertain(problem)
-        }
-    }
-    Ok(())
-}
-
-/// Returns the parts of a schedule that decide when it starts what.
-fn essence(schedule: &Schedule) -> impl PartialEq {
-    let definition = schedule.described.schedule.clone().unwrap_or_default();
-    let workflow = definition.action.and_then(|action| action.action).map(|Action::StartWorkflow(workflow)| {
-        (workflow.workflow_id, workflow.workflow_type, workflow.task_queue.map(|queue| queue.name), workflow.input)
-    });
-    (definition.spec, workflow, definition.policies.map(|policies| policies.overlap_policy), schedule.state().paused)
 }

@@ -83,7 +83,8 @@ impl Run<'_> {
 
 /// Follows the attempt that was running at the hand-over. The source has started none since.
 fn doubt_of_attempt(migration: &Migration, cut: i64, source: Option<&Latest>, target: &Latest) -> Option<&'static str> {
-    if target.running_since > 0 && !is_late(migration, Phase::Finished(cut), target.running_since) {
+    let may_be_moved = source.is_none_or(|source| source.running_at(cut).is_some());
+    if may_be_moved && target.running_since > 0 && !is_late(migration, Phase::Finished(cut), target.running_since) {
         return Some(AWAITS_RESULT);
     }
     let is_retried = match source {

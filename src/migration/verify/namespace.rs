@@ -1,0 +1,147 @@
+//! Compares what belongs to a namespace as a whole.
+
+use std::collections::BTreeSet;
+
+use proto::everstep::deployment::v1::Import;
+use proto::temporal::api::deployment::v1::RoutingConfig;
+use proto::temporal::api::schedule::v1::schedule_action::Action;
+
+use super::{Phase, DELETED};
+use crate::report::{Problem, Report};
+use crate::schedules::{self, given_up, Schedule};
+use crate::settings::{self, Names};
+use crate::{endpoints, fence, owner, time_of, to_temporal, Migration};
+
+/// Reports a source that is closed before the end of `finish`, or open after the hand-over.
+pub async fn check_owner(migration: &Migration, phase: Phase, report: &mut Report) -> anyhow::Result<()> {
+    let Migration { source, target, .. } = migration;
+    let (own, is_finished) = match target.is_everstep() {
+        true => (target.migration().await?.namespace.unwrap_or_default().import_epoch, phase != Phase::Copying),
+        false => to_temporal::find(migration).await?.map(|it| (it.successor(), it.is_finished)).unwrap_or_default(),
+    };
+    let of_namespace = |reason| Problem::new("namespace", &source.namespace, reason);
+    if matches!(phase, Phase::Finished(_) | Phase::Cut(_)) && !owner::may_take_over(migration, own).await? {
+        report.problem(of_namespace("the source was reopened or has another target: both may be serving"));
+    } else if is_finished {
+        for queue in fence::lifted(source).await? {
+            let reason = "it has no rate limit of 0 at the source, which can run moved activities";
+            report.problem(Problem::new("task queue", &queue, reason));
+        }
+    } else if owner::successor(source).await? == Some(own) {
+        report.problem(of_namespace(
+            "`finish` has begun, but not ended, so neither side may serve: run it again, or `undo`",
+        ));
+    }
+    Ok(())
+}
+
+/// Compares search attributes, endpoints, schedules, worker deployments and the limits of task queues. After the hand-over they may
+/// have been changed at the target, so most only have to exist.
+pub async fn compare(migration: &Migration, phase: Phase, mut met: Names, report: &mut Report) -> anyhow::Result<()> {
+    let (source, target) = (&migration.source, &migration.target);
+    let present = settings::search_attributes(target).await?.unwrap_or_default();
+    for (name, kind) in settings::search_attributes(source).await?.unwrap_or_default() {
+        if present.get(&name) != Some(&kind) {
+            report.problem(Problem::new("search attribute", &name, "the target lacks it, or has it with another type"));
+        }
+    }
+    if phase == Phase::CopyingClosed {
+        report.note("only closed runs and search attributes were compared, because `finish` moves the rest");
+        return Ok(());
+    }
+    endpoints::verify(migration, phase != Phase::Copying, report).await?;
+    compare_schedules(migration, phase, &mut met, report).await?;
+    let must_be_equal = |original: &RoutingConfig| {
+        phase == Phase::Copying || matches!(phase, Phase::Finished(cut) if last_change(original) > cut)
+    };
+    for name in settings::deployment_names(source).await? {
+        let (original, copy) = (settings::deployment(source, &name).await?, settings::deployment(target, &name).await?);
+        met.add_deployment(&original);
+        let routing = |of: Import| of.info.map(|info| info.routing_config.unwrap_or_default());
+        match (routing(original), routing(copy)) {
+            (Some(original), None)
+                if migration.target.is_everstep() || original.current_deployment_version.is_some() =>
+            {
+                report.problem(Problem::new("worker deployment", &name, "the target does not have it"));
+            }
+            (Some(original), Some(copy)) if must_be_equal(&original) && original != copy => {
+                report.problem(Problem::new("worker deployment", &name, "its routing differs"));
+            }
+            _ => report.count("worker_deployments", 1),
+        }
+    }
+    for queue in settings::queues_with_other_limits(migration, met, report).await? {
+        let problem = Problem::new("task queue", &queue, "the target has other limits or weights than the source");
+        if phase == Phase::Copying {
+            report.problem(problem)
+        } else {
+            report.uncertain(problem)
+        }
+    }
+    Ok(())
+}
+
+fn last_change(routing: &RoutingConfig) -> i64 {
+    let ramp =
+        time_of(routing.ramping_version_changed_time).max(time_of(routing.ramping_version_percentage_changed_time));
+    time_of(routing.current_version_changed_time).max(ramp)
+}
+
+async fn compare_schedules(
+    migration: &Migration,
+    phase: Phase,
+    met: &mut Names,
+    report: &mut Report,
+) -> anyhow::Result<()> {
+    let Migration { source, target, .. } = migration;
+    let given_up = if phase == Phase::Copying { Default::default() } else { given_up::recorded(target).await? };
+    let ids = BTreeSet::from_iter([schedules::ids(source).await?, schedules::ids(target).await?].into_iter().flatten());
+    for id in ids {
+        let copy = schedules::describe(target, &id).await?;
+        let Some(original) = schedules::describe(source, &id).await? else {
+            match (phase, copy) {
+                (Phase::Copying, Some(_)) => report.problem(Problem::new("schedule", &id, "only the target has it")),
+                (Phase::Finished(cut), Some(copy)) if time_of(copy.info().create_time) <= cut => {
+                    report.uncertain(Problem::new("schedule", &id, DELETED))
+                }
+                _ => {}
+            }
+            continue;
+        };
+        met.add_queue(original.task_queue());
+        match copy {
+            None => report.problem(Problem::new("schedule", &id, "the target does not have it")),
+            Some(copy) if phase == Phase::Copying && essence(&copy) != essence(&original) => {
+                report.problem(Problem::new("schedule", &id, "it differs"))
+            }
+            Some(_) if phase != Phase::Copying && !original.is_paused() => {
+                report.problem(Problem::new("schedule", &id, "it is running at the source too"));
+            }
+            Some(_) if matches!(phase, Phase::Finished(cut) | Phase::Cut(cut) if time_of(original.info().update_time) > cut) =>
+            {
+                report.problem(Problem::new("schedule", &id, "it was updated at the source after the hand-over"));
+            }
+            Some(_) if given_up.contains(&id) => report.problem(given_up::problem(&id)),
+            Some(_) if matches!(phase, Phase::Finished(cut) if schedules::has_late_actions(source, &id, &original, cut).await?) =>
+            {
+                report.problem(Problem::new("schedule", &id, "the target lacks a trigger or a backfill"));
+            }
+            Some(copy) if original.state().paused && !copy.is_paused() => report.uncertain(Problem::new(
+                "schedule",
+                &id,
+                "a user has paused it at the source, and it runs at the target",
+            )),
+            Some(_) => report.count("schedules", 1),
+        }
+    }
+    Ok(())
+}
+
+/// Returns the parts of a schedule that decide when it starts what.
+fn essence(schedule: &Schedule) -> impl PartialEq {
+    let definition = schedule.described.schedule.clone().unwrap_or_default();
+    let workflow = definition.action.and_then(|action| action.action).map(|Action::StartWorkflow(workflow)| {
+        (workflow.workflow_id, workflow.workflow_type, workflow.task_queue.map(|queue| queue.name), workflow.input)
+    });
+    (definition.spec, workflow, definition.policies.map(|policies| policies.overlap_policy), schedule.state().paused)
+}
