@@ -5,14 +5,16 @@ use std::collections::VecDeque;
 use anyhow::{anyhow, bail, ensure};
 use bytes::Bytes;
 use everstep_base::blocking;
+use futures::future::try_join_all;
 use proto::everstep::peer::v1::{Entry, EntryKind};
 use proto::Message;
+use statemachine::split::FIRST_INDEX;
 use statemachine::standby::{Replay, Standby};
 use statemachine::tables::ShardRow;
 use statemachine::{op, shard_row_for, Format};
 
 use crate::checks::read_segment;
-use crate::objects::{LogName, Progress, ShardObjects};
+use crate::objects::{Description, LogName, Progress, ShardObjects, CLUSTER};
 use crate::Storage;
 
 /// No further segment is read while this many bytes of entries wait.
@@ -137,14 +139,38 @@ impl LogReader {
     }
 }
 
+/// Adds the segments and the splits that a primary has stored since it recorded its progress.
+pub(super) async fn listed_progress(
+    storage: &Storage,
+    uuid: &str,
+    recorded: &[Progress],
+) -> anyhow::Result<Vec<Progress>> {
+    let advance = |(shard, progress): (usize, Progress)| async move {
+        let last = segments_from(storage, &format!("{uuid}/{shard}"), progress.last.saturating_add(1), 0).await?.pop();
+        anyhow::Ok(last.map_or(progress, |it| Progress {
+            last: it.last,
+            until: it.time.max(progress.until),
+            ..progress
+        }))
+    };
+    let (path, lists) = (format!("{uuid}/{CLUSTER}"), try_join_all(recorded.iter().copied().enumerate().map(advance)));
+    let (mut listed, description) = tokio::try_join!(lists, storage.raw().read(&path))?;
+    let description = serde_json::from_slice::<Description>(&description.unwrap_or_default());
+    for split in description.map(|it| it.splits).unwrap_or_default() {
+        let children = listed.len()..listed.len() + split.children.len();
+        let is_next = split.children.iter().map(|child| child.shard as usize).eq(children.clone());
+        if let Some(parent) = listed.get_mut(split.parent as usize).filter(|it| is_next && it.until >= split.time) {
+            (parent.until, parent.has_ended) = (split.time, true);
+            let first = Progress { last: FIRST_INDEX, until: split.time, has_ended: false };
+            listed.extend(try_join_all(children.map(|shard| advance((shard, first)))).await?);
+        }
+    }
+    Ok(listed)
+}
+
 /// Lists the segments of a shard that go on from entry `next` without a gap, and begin at most `back` entries before it.
 /// This needs no key, so that a forced promotion sees the log even if the standby cannot read it.
-pub(super) async fn segments_from(
-    storage: &Storage,
-    folder: &str,
-    next: u64,
-    back: u64,
-) -> anyhow::Result<Vec<LogName>> {
+async fn segments_from(storage: &Storage, folder: &str, next: u64, back: u64) -> anyhow::Result<Vec<LogName>> {
     let (offset, mut objects) = (format!("{:020}", next.saturating_sub(back)), ShardObjects::default());
     for object in storage.raw().list_from(&format!("{folder}/log"), &offset).await? {
         objects.add(&format!("log/{}", object.name), object.bytes);
@@ -154,6 +180,8 @@ pub(super) async fn segments_from(
 
 #[cfg(test)]
 mod tests {
+    use statemachine::state::{SlotRange, Split};
+
     use super::*;
     use crate::log_segment::SegmentWriter;
 
@@ -168,6 +196,23 @@ mod tests {
         segment.add(&(first..=last).map(entry).collect::<Vec<_>>()).expect("they follow each other");
         let path = format!("p/1/{}", LogName { first, last, time: last as i64 }.path());
         storage.write(&path, segment.finish().expect("in memory").2).await.expect("written");
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_children_of_a_split_count_before_their_progress_is_recorded() -> anyhow::Result<()> {
+        let folder = tempfile::tempdir()?;
+        let storage = Storage::open(&folder.path().to_string_lossy())?;
+        let children = [2, 3].map(|shard| SlotRange { shard, ..Default::default() }).into();
+        let splits = vec![Split { parent: 1, children, time: 20, last_message: 0 }];
+        let description = Description { format: 2, cluster_id: "c".into(), data_shards: 1, records_gaps: true, splits };
+        storage.write(&format!("p/{CLUSTER}"), serde_json::to_vec(&description)?.into()).await?;
+        let recorded = [Progress { last: FIRST_INDEX, until: 10, has_ended: false }; 2];
+        for (shard, time, expected) in [(0, 50, 10), (2, 40, 10), (1, 20, 20), (3, 30, 30)] {
+            let name = LogName { first: FIRST_INDEX + 1, last: FIRST_INDEX + 5, time };
+            storage.write(&format!("p/{shard}/{}", name.path()), "entries".into()).await?;
+            assert_eq!(Progress::of_all(&listed_progress(&storage, "p", &recorded).await?), expected);
+        }
+        Ok(())
     }
 
     #[tokio::test(flavor = "multi_thread")]

@@ -23,7 +23,7 @@ use tokio::time::{sleep, timeout, Instant};
 use super::claims::{Claim, Claims, Succeeded};
 use super::fence::LEASE;
 use super::follower::{commit, read_progress};
-use super::log_reader::segments_from;
+use super::log_reader::listed_progress;
 use crate::objects::{Progress, PROGRESS};
 use crate::{format_time, Storage};
 
@@ -296,16 +296,7 @@ impl PrimaryBackup {
     /// last segments and `progress.json`; if the storage can be written, this records them for the follower.
     async fn copied_until(&self, is_writable: bool) -> anyhow::Result<i64> {
         let (uuid, recorded) = (&self.primary.uuid, read_progress(&self.storage, &self.primary).await?);
-        let listed = recorded.iter().enumerate().map(|(shard, &progress)| async move {
-            let next = progress.last.saturating_add(1);
-            let last = segments_from(&self.storage, &format!("{uuid}/{shard}"), next, 0).await?.pop();
-            anyhow::Ok(last.map_or(progress, |segment| Progress {
-                last: segment.last,
-                until: segment.time.max(progress.until),
-                ..progress
-            }))
-        });
-        let listed = try_join_all(listed).await?;
+        let listed = listed_progress(&self.storage, uuid, &recorded).await?;
         if !is_writable || Progress::of_all(&listed) == Progress::of_all(&recorded) {
             return Ok(Progress::of_all(&recorded));
         }
