@@ -48,6 +48,10 @@ impl StoppedNode {
         self.log.forget_divergence()
     }
 
+    pub fn log_store(&self) -> &LogStore {
+        &self.log
+    }
+
     pub fn directory(&self, shard: u32) -> ReplicaDirectory {
         ReplicaDirectory::new(&self.state_dir, shard)
     }

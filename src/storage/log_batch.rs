@@ -151,13 +151,15 @@ fn add(
         Job::Erase { shard, tombstone, .. } => {
             kinds.purges = true;
             large.purge(batch, meta_family, *shard, u64::MAX);
-            batch.put_cf(
-                meta_family,
-                log_rows::meta_key(*shard, Field::Tombstone),
-                log_rows::encode_log_id(*tombstone),
-            );
-            batch.delete_cf(meta_family, log_rows::meta_key(*shard, Field::Purged));
-            batch.delete_cf(meta_family, log_rows::meta_key(*shard, Field::Committed));
+            let key = |field| log_rows::meta_key(*shard, field);
+            if let Some(tombstone) = tombstone {
+                batch.put_cf(meta_family, key(Field::Tombstone), log_rows::encode_log_id(*tombstone));
+            } else {
+                batch.delete_cf(meta_family, key(Field::Tombstone));
+                batch.delete_cf(meta_family, key(Field::Vote));
+            }
+            batch.delete_cf(meta_family, key(Field::Purged));
+            batch.delete_cf(meta_family, key(Field::Committed));
             batch.delete_range_cf(
                 entries_family,
                 log_rows::entry_key(*shard, 0),

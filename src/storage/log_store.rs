@@ -4,7 +4,7 @@
 //! The shards share one WAL, so a single fsync covers the appends of them all (`syncer`). Each shard accesses its part
 //! through a `ShardLog`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use everstep_base::simulation::{self, Simulator};
 use parking_lot::Mutex;
-use rocksdb::{ColumnFamilyDescriptor, Options, DB};
+use rocksdb::{ColumnFamilyDescriptor, IteratorMode, Options, DB};
 
 use super::database::Database;
 use super::large_entries::LargeEntries;
@@ -91,6 +91,16 @@ impl LogStore {
         let log = ShardLog::open(shard, self.db.clone(), self.queue.clone(), self.tail_bytes_max.clone())?;
         shards.insert(shard, log.clone());
         Ok(log)
+    }
+
+    /// Returns the shards that have a log or a tombstone.
+    pub fn stored_shards(&self) -> Result<BTreeSet<u32>, StoreError> {
+        let mut shards = BTreeSet::new();
+        for row in self.db.iterator_cf(family(&self.db, META)?, IteratorMode::Start) {
+            let (key, _) = row.map_err(|error| StoreError::io("reading the log", error))?;
+            shards.extend(key.first_chunk().copied().map(u32::from_be_bytes));
+        }
+        Ok(shards)
     }
 
     /// Returns whether the log is known to have all that the process which began at `started` has synced, and fails if

@@ -253,7 +253,15 @@ impl ShardLog {
         let mut state = self.state.lock();
         let tombstone = [state.tombstone, state.last].into_iter().flatten().fold(at_least, Ord::max);
         *state = State { vote: state.vote, tombstone: Some(tombstone), epoch: state.epoch + 1, ..State::default() };
-        self.queue.push(Job::Erase { shard: self.shard, tombstone, done })
+        self.queue.push(Job::Erase { shard: self.shard, tombstone: Some(tombstone), done })
+    }
+
+    /// Removes even the vote and the tombstone, which is safe only if the other replicas can never call again. It is durable with
+    /// the next write.
+    pub fn forget(&self) -> Result<(), StoreError> {
+        let mut state = self.state.lock();
+        *state = State { epoch: state.epoch + 1, ..State::default() };
+        self.queue.push(Job::Erase { shard: self.shard, tombstone: None, done: Box::new(|| {}) })
     }
 
     pub(super) fn mark_written(&self, epoch: u64, index: u64) {

@@ -57,10 +57,10 @@ pub(super) enum Job {
         from: u64,
         to: u64,
     },
-    /// Removes the shard's whole log, apart from its vote.
+    /// Removes the shard's whole log. Its vote stays only with a tombstone.
     Erase {
         shard: u32,
-        tombstone: LogId,
+        tombstone: Option<LogId>,
         done: Done,
     },
     /// Removes the shard's entries from index `from` through `id`, at the start of its log.

@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use everstep_base::blocking;
 use everstep_raft::{Command, Origin, Replica, StoppedNode};
-use everstep_storage::{identity, record_cluster, LogId, StorageConfig};
+use everstep_storage::{identity, record_cluster, LogId, LogStore, ReplicaDirectory, StorageConfig, StoreError};
 use futures::future::join_all;
 use proto::everstep::admin::v1::{AppliedHash, Survey, SurveyedReplica};
 use proto::Message;
@@ -140,7 +140,7 @@ impl Recovery {
     }
 
     /// Recovers a single survivor, or stores the plan for the next start. Can be repeated after a crash.
-    pub fn run(self, plan: RecoveryPlan) -> Result<(), BootstrapError> {
+    pub fn run(mut self, plan: RecoveryPlan) -> Result<(), BootstrapError> {
         identity::Note::Standby.write(&self.data_dir, "false")?;
         if plan.survivors.len() > 1 {
             identity::Note::Recovery.write(&self.data_dir, &plan.encode())?;
@@ -148,6 +148,8 @@ impl Recovery {
             identity::Note::Recovery.write(&self.data_dir, "")?;
             // Store the new UUID first, so that the lost nodes are ignored even if a later step crashes.
             record_cluster(&self.data_dir, &origin_of(&plan).to_string())?;
+            self.replicas.retain(|shard, _| plan.kept.contains_key(shard));
+            forget_lost_children(&plan, &self.data_dir, self.stopped.log_store())?;
             for &shard in plan.kept.keys() {
                 self.replicas[&shard].make_only_voter(Some(first_command(&plan, shard)))?;
             }
@@ -189,6 +191,7 @@ pub(super) async fn finish(server: &Server, addresses: &[String]) -> Result<(), 
     }
     tracing::warn!(uuid = plan.uuid, "all survivors agree: the recovery begins, and can no longer be canceled");
     blocking::in_place(|| record_cluster(server.data_dir(), &origin_of(&plan).to_string()))?;
+    blocking::in_place(|| forget_lost_children(&plan, server.data_dir(), server.groups.log_store()))?;
     for (&shard, kept) in &plan.kept {
         if kept.node == this_node {
             server.groups.make_only_voter(shard, first_command(&plan, shard)).await?;
@@ -200,6 +203,21 @@ pub(super) async fn finish(server: &Server, addresses: &[String]) -> Result<(), 
     // With a store of the system shard, even an empty one, the node knows that it is a member.
     blocking::in_place(|| server.groups.directory(SYSTEM_SHARD).create())?;
     Ok(server.write_note(identity::Note::Recovery, String::new()).await?)
+}
+
+/// Deletes the tombstones and empty replicas of shards that the recovered cluster lacks, because it has kept their parent. A later
+/// split uses their numbers again, and clones only onto a node that has never had them.
+fn forget_lost_children(plan: &RecoveryPlan, data_dir: &Path, log: &LogStore) -> Result<(), StoreError> {
+    let state = data_dir.join("state");
+    for shard in &ReplicaDirectory::list(&state) | &log.stored_shards()? {
+        if !plan.kept.contains_key(&shard) && plan.splits.iter().all(|split| split.parent != shard) {
+            let directory = ReplicaDirectory::new(&state, shard);
+            directory.begin_drop()?;
+            directory.finish_drop()?;
+            log.shard(shard)?.forget()?;
+        }
+    }
+    Ok(())
 }
 
 fn origin_of(plan: &RecoveryPlan) -> Origin {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use everstep_backup::RestoreOptions;
 use everstep_cluster::{has_planned_voters, splits, Recovery};
+use everstep_storage::{LogStore, ReplicaDirectory, Resources, FIRST_ENTRY};
 use proto::everstep::admin::v1::{
     ClusterStatusResponse, RemoveNodeRequest, ReplicaStatus, SetReplicasRequest, SplitShardsRequest, Survey,
 };
@@ -59,7 +60,7 @@ pub(super) async fn come_to_rest(site: &Site) -> ClusterStatusResponse {
                 .shards
                 .iter()
                 .filter(|shard| shard.shard == 0 || !status.replicas_on_voters || shard.voters.contains(&node));
-            let stored = everstep_storage::ReplicaDirectory::list(&machines::data_dir(node).join("state"));
+            let stored = ReplicaDirectory::list(&machines::data_dir(node).join("state"));
             if !site.nodes.contains(&node) || stored != own.map(|shard| shard.shard).collect() {
                 return Err(format!("n{node} stores {stored:?}"));
             }
@@ -184,7 +185,7 @@ pub async fn recovered_from_several_nodes() {
     bring_up(&site).await;
     let load = Load::start(&site.nodes, 300);
     begin_splits(&site).await;
-    come_to_rest(&site).await;
+    let last_shard = come_to_rest(&site).await.shards.pop().expect("there are shards").shard;
     let until = world::now();
     seconds(2).await;
     faults::inject(site.nodes.iter().map(|&node| Fault::Killed(node))).await;
@@ -192,6 +193,7 @@ pub async fn recovered_from_several_nodes() {
     let lost = [pick(&site.nodes), pick(&site.nodes)];
     site.nodes.retain(|node| !lost.contains(node));
     site.forget_founders();
+    site.nodes.iter().for_each(|node| leave_traces_of_children(*node, last_shard));
     let open = |&node: &u64| {
         Recovery::open(&machines::data_dir(node), node, &site.config(node).cluster_id).expect("it is stopped")
     };
@@ -214,8 +216,20 @@ pub async fn recovered_from_several_nodes() {
         replan(&surveys).expect("nothing has changed");
     }
     load.use_nodes(&site.nodes);
+    bring_up(&site).await;
+    begin_splits(&site).await;
     come_to_rest(&site).await;
     checks::nothing_is_lost(&site, &load, until).await;
+}
+
+/// Gives a stopped node a tombstone and an empty replica of the next shards, as a split does whose children are lost.
+pub(super) fn leave_traces_of_children(node: u64, last_shard: u32) {
+    let directory = machines::data_dir(node);
+    let log =
+        LogStore::open_offline(&directory.join("log"), &Resources::new(Default::default())).expect("it is stopped");
+    log.shard(last_shard + 1).and_then(|log| log.erase(FIRST_ENTRY, Box::new(|| {}))).expect("it is written");
+    log.close();
+    ReplicaDirectory::new(&directory.join("state"), last_shard + 2).create().expect("it is written");
 }
 
 /// A voter that was away can reach only a former fellow voter, whose replica was dropped and is now empty.

@@ -8,6 +8,7 @@ use futures::future::join_all;
 use proto::everstep::admin::v1::RemoveNodeRequest;
 use tokio::time::{sleep, timeout};
 
+use super::growth;
 use crate::faults::Fault;
 use crate::load::{self, Load};
 use crate::machines::{self, data_dir, exit_of};
@@ -110,6 +111,7 @@ pub async fn recovered_first_node() {
     bring_up(&site).await;
     faults::inject([1, 2, 3].map(faults::crash)).await;
     site.nodes.truncate(1);
+    growth::leave_traces_of_children(1, site.config(1).data_shards);
     let recovery = Recovery::open(&data_dir(1), 1, &site.config(1).cluster_id).expect("it is stopped");
     recovery.plan(Vec::new()).and_then(|plan| recovery.run(plan)).expect("it has all shards");
     world::count("recoveries");
@@ -118,6 +120,10 @@ pub async fn recovered_first_node() {
         bring_up(&site).await;
         faults::inject([faults::crash(1)]).await;
     }
+    faults::heal();
+    bring_up(&site).await;
+    growth::begin_splits(&site).await;
+    growth::come_to_rest(&site).await;
 }
 
 /// One disk returns to an older image, which Raft cannot survive. The nodes that go on must be equal, and writes may be
