@@ -48,6 +48,12 @@ impl Site {
         self
     }
 
+    pub fn with_one_shard(mut self) -> Self {
+        let drawn = self.config(self.nodes[0]).data_shards;
+        self.settings = self.settings.replace(&format!("data_shards = {drawn}"), "data_shards = 1");
+        self
+    }
+
     /// Sets `raft.round_trip`, and so lengthens the nodes' timers.
     pub fn with_round_trip(mut self, time: Duration) -> Self {
         self.settings =

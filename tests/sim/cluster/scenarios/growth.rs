@@ -29,8 +29,19 @@ async fn add_nodes(site: &mut Site, count: u64) {
     site.start_all().await;
 }
 
+async fn remove_a_node(site: &mut Site) {
+    let request = RemoveNodeRequest { node_id: pick(&site.nodes), ..Default::default() };
+    if within(20, admin(site.nodes[0]).remove_node(request)).await.is_ok() {
+        world::count("removals");
+        site.nodes.retain(|node| *node != request.node_id);
+    }
+}
+
 pub(super) async fn begin_splits(site: &Site) {
-    let shards = checks::shards(site).await.len() as u32 + pick(&[0, 1, 3]);
+    ask_for_shards(site, checks::shards(site).await.len() as u32 + pick(&[0, 1, 3])).await;
+}
+
+async fn ask_for_shards(site: &Site, shards: u32) {
     world::note(format!("the operator wants {shards} shards"));
     world::count("requests for splits");
     let ask = async || {
@@ -86,6 +97,36 @@ pub async fn for_hours() {
     change_under_faults(site.with_round_trip(Duration::from_millis(500)), &[1800, 3600]).await;
 }
 
+/// A cluster of one data shard gains a node, loses one and splits, in any order. With so few replicas, an hour is cheap.
+pub async fn small_for_hours() {
+    let mut site =
+        Site::new(1..=3, percent(30).then_some(20)).with_one_shard().with_round_trip(Duration::from_millis(500));
+    bring_up(&site).await;
+    let load = Load::start(&site.nodes, 300);
+    let split_in = pick(&[0, 1, 2]);
+    for round in 0..3 {
+        load.pause.set(pick(&[100, 500]));
+        seconds(2).await;
+        match site.nodes.len() {
+            _ if round == split_in => ask_for_shards(&site, 2).await,
+            3 => add_nodes(&mut site, 1).await,
+            _ => remove_a_node(&mut site).await,
+        }
+        finish_under_faults(&site, &load, &[1800, 3600]).await;
+    }
+    checks::safety(&site, &load).await;
+}
+
+/// Lets faults meet a change that has just begun, and waits for its end.
+async fn finish_under_faults(site: &Site, load: &Load, lengths: &[u64]) {
+    load.use_nodes(&site.nodes);
+    sleep(world::up_to(300)).await;
+    load.pause.set(1000);
+    episode(site, load, pick(lengths)).await;
+    faults::heal();
+    come_to_rest(site).await;
+}
+
 async fn change_under_faults(mut site: Site, lengths: &[u64]) {
     bring_up(&site).await;
     let load = Load::start(&site.nodes, 300);
@@ -98,22 +139,11 @@ async fn change_under_faults(mut site: Site, lengths: &[u64]) {
         }
         match change {
             1 => set_replicas(&site, pick(&[Replicas::All, Replicas::Voters])).await,
-            2 if site.nodes.len() > 3 => {
-                let request = RemoveNodeRequest { node_id: pick(&site.nodes), ..Default::default() };
-                if within(20, admin(site.nodes[0]).remove_node(request)).await.is_ok() {
-                    world::count("removals");
-                    site.nodes.retain(|node| *node != request.node_id);
-                }
-            }
+            2 if site.nodes.len() > 3 => remove_a_node(&mut site).await,
             2 | 3 if site.nodes.len() < 6 => add_nodes(&mut site, pick(&[1, 2])).await,
             _ => {}
         }
-        load.use_nodes(&site.nodes);
-        sleep(world::up_to(300)).await;
-        load.pause.set(1000);
-        episode(&site, &load, pick(lengths)).await;
-        faults::heal();
-        come_to_rest(&site).await;
+        finish_under_faults(&site, &load, lengths).await;
     }
     checks::safety(&site, &load).await;
     if site.config(site.nodes[0]).backup.storage.is_some() {

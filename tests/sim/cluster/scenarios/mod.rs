@@ -14,6 +14,8 @@ use crate::faults::Fault;
 const FIRST_OF_GROWTH: u64 = 1_000_000;
 /// The seeds from this one on do that for hours, with the timers of a cluster over several regions.
 const FIRST_OF_LONG_GROWTH: u64 = 1_500_000;
+/// The seeds from this one on do that with at most four nodes and two data shards.
+const FIRST_OF_SMALL_GROWTH: u64 = 1_600_000;
 /// The seeds from this one on change settings.
 const FIRST_OF_SETTINGS: u64 = 2_000_000;
 /// The seeds from this one on have concurrency limits.
@@ -41,6 +43,9 @@ pub async fn of_seed(seed: u64) {
     }
     if seed >= FIRST_OF_SETTINGS {
         return settings::under_faults().await;
+    }
+    if seed >= FIRST_OF_SMALL_GROWTH {
+        return growth::small_for_hours().await;
     }
     if seed >= FIRST_OF_LONG_GROWTH {
         return growth::for_hours().await;
