@@ -81,6 +81,7 @@ pub struct Identity {
     foreign_caller: Mutex<Option<(u64, Instant)>>,
     /// The latest caller whose cluster has this node as a member, and is not the one that this node founds alone.
     earlier_member: Mutex<Option<u64>>,
+    early_caller: Mutex<Option<u64>>,
 }
 
 #[derive(Default)]
@@ -107,6 +108,7 @@ impl Identity {
             last_logged: Mutex::default(),
             foreign_caller: Mutex::default(),
             earlier_member: Mutex::default(),
+            early_caller: Mutex::default(),
         }))
     }
 
@@ -163,6 +165,9 @@ impl Identity {
             *self.earlier_member.lock() = from;
         }
         if !self.is_open.load(Ordering::Acquire) {
+            if origin.uuid.is_some() && origin.uuid == self.origin().uuid {
+                *self.early_caller.lock() = from;
+            }
             return Err(Status::unavailable("this node is starting"));
         }
         let from = from.ok_or_else(|| Status::failed_precondition("missing or invalid caller node id"))?;
@@ -180,6 +185,11 @@ impl Identity {
     /// Returns a node that has called this one as a member of a cluster that it has forgotten.
     pub fn earlier_member(&self) -> Option<u64> {
         *self.earlier_member.lock()
+    }
+
+    /// Returns a node of this cluster that has called before this node accepted calls.
+    pub fn early_caller(&self) -> Option<u64> {
+        *self.early_caller.lock()
     }
 
     /// Returns a node of another cluster with the same name that has just called this one as its member.

@@ -336,7 +336,7 @@ fn find_loss(group: &Group, claim: &peer::LogLost) -> Result<Option<String>, Sto
     let end = group.log.bounds().1.map_or(0, |end| end.index);
     Ok(Some(format!(
         "shard {}'s log ends at entry {end} and has lost entry {}, which it had acknowledged to node {}: an older copy of the data was \
-         restored, or the disk lost its last writes; replace this node",
+         restored, or the disk lost its last writes; replace this node. If it has run alone since, keep its data directory",
         group.shard, acknowledged.index, leader.node
     )))
 }

@@ -9,7 +9,6 @@ use statemachine::access::RECOVERED;
 use statemachine::quarantine::describe;
 use statemachine::state::MemberState;
 
-use super::replaced::may_have_forgotten;
 use super::{divergence, liveness, round_trips, survival};
 use crate::{failover, member_state, ReadOnly, SYSTEM_SHARD};
 
@@ -146,12 +145,13 @@ pub(crate) fn only_copy(status: &ClusterStatusResponse, node: &NodeStatus) -> Op
     ))
 }
 
-/// Returns a node that has run with `down`, and has started with an unchecked disk since the logs of `down` were confirmed.
+/// Returns a node that has started with an unchecked disk since the logs of `down` were confirmed. However long ago that was, the
+/// two may have run unseen by the others.
 fn restarted_without(status: &ClusterStatusResponse, down: u64) -> Option<u64> {
     let uptimes = || status.nodes.iter().flat_map(|node| &node.uptime);
-    let (&last, &confirmed) = uptimes().filter_map(|it| it.seen.get(&down).zip(it.seen_confirmed.get(&down))).max()?;
+    let (_, &confirmed) = uptimes().filter_map(|it| it.seen.get(&down).zip(it.seen_confirmed.get(&down))).max()?;
     let mut starts = uptimes().flat_map(|uptime| &uptime.unchecked_starts).filter(|start| start.node_id != down);
-    Some(starts.find(|start| start.until > confirmed && may_have_forgotten(start, &(confirmed..=last)))?.node_id)
+    Some(starts.find(|start| start.until > confirmed)?.node_id)
 }
 
 fn threats_to_writes(node: &NodeStatus, nodes: usize) -> Vec<String> {
@@ -379,7 +379,7 @@ mod tests {
             });
             only_copy(&status, &status.nodes[2]).is_some()
         };
-        assert_eq!([(5, 5), (10, 10), (10, 20), (0, 90), (20, 20)].map(is_warned_of), [false, true, true, true, false]);
+        assert_eq!([(5, 5), (10, 10), (10, 20), (0, 90), (20, 20)].map(is_warned_of), [true, true, true, true, false]);
     }
 
     #[test]

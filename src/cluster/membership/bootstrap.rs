@@ -27,7 +27,7 @@ use statemachine::split::layout;
 use statemachine::{op, state, tables, Format, Rule};
 use tokio::time::{sleep, timeout, Instant};
 
-use super::{founding, member_file, origin, replicas, Admission};
+use super::{alone, founding, member_file, origin, replicas, Admission};
 use crate::admin::{access, time_zones};
 use crate::{health, RouteError, Server, Target, SYSTEM_SHARD};
 
@@ -70,7 +70,8 @@ pub enum BootstrapError {
     Refused(String),
     #[error(
         "node {0} was removed from the cluster; a node id is used once: start it with another node_id, a new data_dir and \
-         `join`. Keep the old one if a node was ever started from an older disk image: it may have the only copy of writes"
+         `join`. Keep the old one if a node was ever started from an older disk image: it may have the only copy of writes, \
+         which `everstep inspect` prints with --log and --truncated"
     )]
     Removed(u64),
     #[error("the system shard cannot be read")]
@@ -166,7 +167,7 @@ async fn check_admission(
     let greet = || super::greet(server, &plan.cluster_id, &addresses);
     // Compare clocks before this node can lead a shard with data, because a leader's clock sets the shard's time.
     let (mut admission, ()) = tokio::join!(greet(), super::compare_clocks(server, &plan.join));
-    founding::listen_for_members(server, plan).await?;
+    alone::look_for_members(server, plan).await?;
     if is_new && plan.join.is_empty() {
         admission = founding::wait_until_recorded(server, plan, &addresses).await?;
     }

@@ -6,15 +6,11 @@
 //!
 //! A restored cluster, or one that an earlier version founded, has no such record. There the node first has its
 //! incarnation committed, by a quorum that does not include it.
-//!
-//! A node without `peers` has nobody to ask. If its cluster had grown, its `member_file` says so. That file may be lost
-//! too, so the node also listens for a call from another member.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use everstep_base::config::address::is_loopback;
 use everstep_base::simulation::{self, Safeguard};
 use everstep_base::telemetry::throttle::Throttle;
 use everstep_storage::identity::Note;
@@ -27,8 +23,6 @@ use super::handshake::greet_and;
 use crate::Server;
 
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-/// Longer than the interval at which members try a node that is down.
-const LISTEN_FOR: Duration = Duration::from_secs(3);
 const WARN_AFTER: Duration = Duration::from_secs(3);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -123,31 +117,6 @@ pub(super) async fn wait_until_recorded(
             }
         }
     }
-}
-
-/// Gives the members of an earlier cluster time to call a node that would run alone, whose whole machine may have been set up
-/// anew or set back. A node on a loopback address does not wait, so that development servers start at once.
-pub(super) async fn listen_for_members(server: &Server, plan: &Bootstrap) -> Result<(), BootstrapError> {
-    let must_listen = !is_loopback(&server.metadata.node.peer_address) || Note::Called.read(&plan.data_dir)?.is_some();
-    if must_listen && plan.join.is_empty() && server.directory.peers.addresses().count() == 0 {
-        sleep(LISTEN_FOR).await;
-    }
-    refuse_forgotten_cluster(server).await
-}
-
-/// Fails if this node is alone, and a cluster that it has forgotten still counts it as a member.
-pub(super) async fn refuse_forgotten_cluster(server: &Server) -> Result<(), BootstrapError> {
-    let peers = &server.directory.peers;
-    let Some(caller) =
-        peers.identity().earlier_member().filter(|_| peers.addresses().count() == 0 && peers.nodes().len() <= 1)
-    else {
-        return Ok(());
-    };
-    server.write_note(Note::Called, String::new()).await?;
-    Err(BootstrapError::Refused(format!(
-        "node {caller} calls this node as a member of an existing cluster, which this data directory does not know. Only this \
-         directory has what was written here since: move it aside, and start with another node_id and `join`. To run alone, stop that cluster, or remove this node from it"
-    )))
 }
 
 #[cfg(test)]

@@ -13,6 +13,7 @@
 //! any point, and the next leader continues. A step that would leave a shard without a quorum waits.
 
 mod admission;
+mod alone;
 pub(crate) mod balance;
 pub(crate) mod bootstrap;
 mod clocks;

@@ -44,7 +44,7 @@ pub(crate) async fn stop_if_superseded(server: Arc<Server>) {
         tracing::warn!("{}", read_only.explain());
     }
     loop {
-        if let Err(why) = super::founding::refuse_forgotten_cluster(&server).await {
+        if let Err(why) = super::alone::refuse_forgotten_cluster(&server).await {
             return server.tasks.fail(why.to_string());
         }
         if directory.read_only() == Some(ReadOnly::AwaitsNodes) || misses_peers(&server) {

@@ -61,6 +61,7 @@ fn killed_processes_leave_no_entries_in_doubt() {
 #[test]
 fn an_emptied_first_node_founds_no_second_cluster() {
     passes(&["46"], "replacements");
+    passes(&["66"], "refused starts");
 }
 
 #[test]

@@ -103,6 +103,39 @@ pub async fn emptied_first_node() {
     checks::safety(&site, &load).await;
 }
 
+/// The whole machine of the node from which a cluster has grown returns to the time when it was alone.
+pub async fn first_machine_set_back() {
+    let (mut site, image) = (Site::new(1..=1, None), data_dir(1).with_extension("image"));
+    bring_up(&site).await;
+    machines::copy_at_rest(&data_dir(1), &image);
+    site.nodes.extend([2, 3]);
+    bring_up(&site).await;
+    faults::inject([Fault::PoweredOff(1)]).await;
+    faults::heal();
+    seconds(10).await;
+    fs_err::remove_file(machines::member_file(1)).expect("the node has written it");
+    machines::copy(&image, &data_dir(1));
+    for has_join in [false, true] {
+        if has_join {
+            site.forget_founders();
+            faults::inject([2, 3].map(Fault::Paused)).await;
+        }
+        machines::order(1, machines::Order::Start(site.config(1).into())).await;
+        let end = world::now() + Duration::from_secs(15);
+        while world::now() < end {
+            let started = load::start_order(client(1), "alone", "nobody").await;
+            require(started.is_err(), "safety", || "the old image accepts writes".into());
+            sleep(Duration::from_millis(100)).await;
+        }
+        faults::heal();
+        seconds(5).await;
+        require(exit_of(1).is_some_and(|why| why.contains("an image")), "safety", || {
+            format!("n1 says {:?}", exit_of(1))
+        });
+        world::count("refused starts");
+    }
+}
+
 /// The node from which a cluster has grown is recovered alone. Its member file must not keep it from restarting.
 pub async fn recovered_first_node() {
     let mut site = Site::new(1..=1, None);
