@@ -202,6 +202,25 @@ async def verify_doubts_a_workflow_that_has_timed_out_without_workers(source, co
     assert "close to the hand-over" in await doubt(commands)
 
 
+async def verify_finds_a_worker_of_a_failing_workflow(source, commands):
+    await source.start_workflow("Order", id="order", task_queue="orders", task_timeout=timedelta(minutes=2))
+    service, namespace = source.workflow_service, source.namespace
+    poll = api.PollWorkflowTaskQueueRequest(namespace=namespace, task_queue={"name": "orders"})
+
+    async def fail(task):
+        failed = api.RespondWorkflowTaskFailedRequest(namespace=namespace, task_token=task.task_token)
+        await service.respond_workflow_task_failed(failed)
+
+    await fail(await service.poll_workflow_task_queue(poll))
+    await eventually(lambda: has_workflows(source))
+    await commands.run("import finish")
+    await commands.run("import verify")
+    second = await service.poll_workflow_task_queue(poll)
+    assert "has run its workflow task" in str(await commands.run("import verify", "--allow-uncertain", code=1))
+    await fail(second)
+    assert "a worker may be left" in await doubt(commands)
+
+
 async def verify_doubts_a_schedule_that_was_ended_on_temporal(source, commands):
     schedule = await create_schedule(source, "one", Overlap.SKIP, timedelta(seconds=10))
     await commands.run("import finish")
@@ -312,6 +331,7 @@ def test_an_import_neither_doubles_nor_loses_activities_or_times(tmp_path):
         a_timeout_in_the_pause_is_named,
         verify_finds_a_last_attempt_that_has_timed_out,
         verify_finds_a_result_that_has_never_arrived,
+        verify_finds_a_worker_of_a_failing_workflow,
         verify_finds_an_attempt_that_has_failed_on_temporal,
         verify_doubts_an_attempt_that_is_retried_without_its_result,
         verify_doubts_a_workflow_that_has_timed_out_without_workers,

@@ -6,6 +6,7 @@
 mod namespace;
 mod standalone;
 mod timeouts;
+mod unrecorded;
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::enums::v1::EventType;
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::HistoryEvent;
-use proto::temporal::api::workflow::v1::PendingActivityInfo;
+use proto::temporal::api::workflowservice::v1::DescribeNamespaceResponse;
 use statemachine::migration::fill_in;
 use statemachine::state::migration::Stage;
 use statemachine::time::nanos_or_zero;
@@ -25,7 +26,7 @@ use super::progress::Progress;
 use super::report::{Problem, Report};
 use super::runs::{self, Described};
 use super::server::Failed;
-use super::{attempts, callbacks, events, now, rfc3339, schedules, settings, time_of, to_temporal, Migration};
+use super::{callbacks, events, now, rfc3339, schedules, settings, time_of, to_temporal, Migration};
 use crate::references::References;
 use crate::settings::Names;
 
@@ -249,10 +250,8 @@ async fn compare_run(
             Verdict::Differs("the target does not have it".into())
         });
     };
-    let pending = original.rest.pending_activities.iter().map(|it| (it.activity_id.as_str(), attempts::last_use(it)));
-    let ended = attempts::timed_out(&history, moved).map(|it| (it.activity_id, it.last_use));
-    if let Some((id, _)) = pending.chain(ended).find(|(_, used)| is_late(migration, phase, *used)) {
-        return Ok(Verdict::Differs(format!("a worker has run its activity {id:?} at the source after the hand-over")));
+    if let Some(task) = unrecorded::late_task(migration, phase, &original, &history, moved) {
+        return Ok(Verdict::Differs(format!("a worker has run its {task} at the source after the hand-over")));
     }
     // An activity's Started event is written when the activity ends, which may be by a timeout long after the hand-over.
     let is_used = |event: &HistoryEvent| match event.event_type() {
@@ -274,8 +273,10 @@ async fn compare_run(
     if is_handed_over && owes_callback && (original.is_open() || later.is_empty()) {
         return Ok(Verdict::Differs(OWED_CALLBACK.into()));
     }
-    let equal =
-        both.doubt().or_else(|| changed_activity(phase, &original, &copy)).map_or(Verdict::Equal, Verdict::Uncertain);
+    let equal = both
+        .doubt()
+        .or_else(|| unrecorded::doubt(migration, phase, &original, &copy))
+        .map_or(Verdict::Equal, Verdict::Uncertain);
     let is_at_rest = !is_handed_over || (!original.is_open() && later.is_empty());
     Ok(is_at_rest
         .then(|| difference(&original, &copy, migration.target.is_everstep()))
@@ -309,39 +310,12 @@ fn without_original(phase: Phase, copy: Option<Described>) -> Verdict {
     }
 }
 
-/// Notices a pause of an activity, or a change of its options, since the hand-over. Neither writes an event.
-fn changed_activity(phase: Phase, original: &Described, copy: &Described) -> Option<&'static str> {
-    let Phase::Finished(cut) = phase else { return None };
-    let options = |of: &PendingActivityInfo| {
-        let it = of.activity_options.clone()?;
-        let timeouts = [
-            it.schedule_to_close_timeout,
-            it.schedule_to_start_timeout,
-            it.start_to_close_timeout,
-            it.heartbeat_timeout,
-        ];
-        let attempts = it.retry_policy.unwrap_or_default().maximum_attempts;
-        Some((
-            it.task_queue.unwrap_or_default().name,
-            timeouts.map(|timeout| nanos_or_zero(timeout.as_ref())),
-            attempts,
-        ))
-    };
-    let copies = BTreeMap::from_iter(copy.rest.pending_activities.iter().map(|it| (&it.activity_id, it)));
-    let has_changed = original.is_open()
-        && original.rest.pending_activities.iter().any(|it| {
-            let differs = |copy: &&PendingActivityInfo| {
-                it.paused != copy.paused || options(it).is_some_and(|own| Some(own) != options(copy))
-            };
-            it.pause_info.as_ref().is_some_and(|pause| time_of(pause.pause_time) > cut)
-                || copies.get(&it.activity_id).is_some_and(differs)
-        });
-    has_changed.then_some("an activity was paused, unpaused or changed on one side only")
+fn retention(namespace: &DescribeNamespaceResponse) -> i64 {
+    nanos_or_zero(namespace.config.as_ref().and_then(|config| config.workflow_execution_retention_ttl.as_ref()))
 }
 
 fn has_expired(migration: &Migration, close_time: i64) -> bool {
-    let retention = migration.namespace.config.as_ref().and_then(|config| config.workflow_execution_retention_ttl);
-    close_time != 0 && close_time.saturating_add(nanos_or_zero(retention.as_ref())) <= now()
+    close_time != 0 && close_time.saturating_add(retention(&migration.namespace)) <= now()
 }
 
 /// Removes from an event what a server chooses for itself.

@@ -6,7 +6,7 @@ use proto::everstep::deployment::v1::Import;
 use proto::temporal::api::deployment::v1::RoutingConfig;
 use proto::temporal::api::schedule::v1::schedule_action::Action;
 
-use super::{Phase, DELETED};
+use super::{retention, Phase, DELETED};
 use crate::report::{Problem, Report};
 use crate::schedules::{self, given_up, Schedule};
 use crate::settings::{self, Names};
@@ -48,6 +48,9 @@ pub async fn compare(migration: &Migration, phase: Phase, mut met: Names, report
     if phase == Phase::CopyingClosed {
         report.note("only closed runs and search attributes were compared, because `finish` moves the rest");
         return Ok(());
+    }
+    if target.describe_namespace().await?.is_some_and(|copy| retention(&copy) < retention(&migration.namespace)) {
+        report.uncertain(Problem::new("namespace", &source.namespace, "the target has a shorter retention"));
     }
     endpoints::verify(migration, phase != Phase::Copying, report).await?;
     compare_schedules(migration, phase, &mut met, report).await?;
