@@ -31,7 +31,7 @@ pub enum Note {
     Claimed,
     /// Whether this standby's primary has a lease.
     PrimaryHasLease,
-    /// Another cluster has called this node as its member.
+    /// Why this node must not run alone: members that it has forgotten have called it.
     Called,
     /// How far the cluster of this single founder has grown.
     Grown,
@@ -58,7 +58,7 @@ impl Note {
         Self::Recovery,
     ];
 
-    fn file(self) -> &'static str {
+    pub fn file(self) -> &'static str {
         match self {
             Self::Founders => "founders",
             Self::Started => "started",

@@ -180,6 +180,17 @@ impl Server {
         } else if is_confirmed && self.alarms.borrow().leaderless_shards().is_empty() {
             next.confirmed = next.written;
         }
+        let record_syncs = || {
+            if !self.metadata.names_no_member || !next.seen.is_empty() {
+                let recorded = self.groups.log_store().record_syncs(started);
+                recorded
+                    .unwrap_or_else(|error| tracing::debug!(%error, "cannot record the log's syncs in shared memory"));
+            }
+        };
+        // A kill between the note and the record makes the next start unchecked. A first start has no older record to keep meanwhile.
+        if next.downtimes.len() == 1 {
+            record_syncs();
+        }
         match self.write_note(Note::Uptime, hex::encode(next.encode_to_vec())).await {
             Ok(()) => {
                 let mut own = self.uptimes.own.lock();
@@ -187,10 +198,7 @@ impl Server {
             }
             Err(error) => tracing::debug!(%error, "cannot record that this node runs"),
         }
-        if !self.metadata.names_no_member || !next.seen.is_empty() {
-            let recorded = self.groups.log_store().record_syncs(started);
-            recorded.unwrap_or_else(|error| tracing::debug!(%error, "cannot record the log's syncs in shared memory"));
-        }
+        record_syncs();
     }
 }
 

@@ -71,7 +71,7 @@ pub enum BootstrapError {
     #[error(
         "node {0} was removed from the cluster; a node id is used once: start it with another node_id, a new data_dir and \
          `join`. Keep the old one if a node was ever started from an older disk image: it may have the only copy of writes, \
-         which `everstep inspect` prints with --log and --truncated"
+         which `everstep inspect` prints with --log or --truncated"
     )]
     Removed(u64),
     #[error("the system shard cannot be read")]

@@ -114,10 +114,15 @@ pub async fn first_machine_set_back() {
     faults::heal();
     seconds(10).await;
     fs_err::remove_file(machines::member_file(1)).expect("the node has written it");
-    machines::copy(&image, &data_dir(1));
-    for has_join in [false, true] {
-        if has_join {
+    // The node is called, remembers that, and finally has nothing but `join`.
+    for (is_set_back, is_cut_off) in [(true, false), (false, true), (true, true)] {
+        if is_set_back {
+            machines::copy(&image, &data_dir(1));
+        }
+        if is_set_back && is_cut_off {
             site.forget_founders();
+        }
+        if is_cut_off {
             faults::inject([2, 3].map(Fault::Paused)).await;
         }
         machines::order(1, machines::Order::Start(site.config(1).into())).await;
