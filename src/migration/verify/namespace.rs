@@ -60,6 +60,9 @@ pub async fn compare(migration: &Migration, phase: Phase, mut met: Names, report
     for name in settings::deployment_names(source).await? {
         let (original, copy) = (settings::deployment(source, &name).await?, settings::deployment(target, &name).await?);
         met.add_deployment(&original);
+        if target.is_everstep() && copy.info.is_some() && !has_details_of(&copy, &original) {
+            report.uncertain(Problem::new("worker deployment", &name, "its manager or a version's metadata differs"));
+        }
         let routing = |of: Import| of.info.map(|info| info.routing_config.unwrap_or_default());
         match (routing(original), routing(copy)) {
             (Some(original), None)
@@ -82,6 +85,16 @@ pub async fn compare(migration: &Migration, phase: Phase, mut met: Names, report
         }
     }
     Ok(())
+}
+
+fn has_details_of(copy: &Import, original: &Import) -> bool {
+    let manager = |of: &Import| of.info.as_ref().map(|info| info.manager_identity.clone());
+    manager(copy) == manager(original)
+        && original.versions.iter().all(|version| {
+            let copied = copy.versions.iter().find(|it| it.deployment_version == version.deployment_version);
+            copied.and_then(|it| it.metadata.clone()).unwrap_or_default()
+                == version.metadata.clone().unwrap_or_default()
+        })
 }
 
 fn last_change(routing: &RoutingConfig) -> i64 {
@@ -112,6 +125,7 @@ async fn compare_schedules(
             continue;
         };
         met.add_queue(original.task_queue());
+        let changed = time_of(original.info().create_time).max(time_of(original.info().update_time));
         match copy {
             None => report.problem(Problem::new("schedule", &id, "the target does not have it")),
             Some(copy) if phase == Phase::Copying && essence(&copy) != essence(&original) => {
@@ -120,8 +134,7 @@ async fn compare_schedules(
             Some(_) if phase != Phase::Copying && !original.is_paused() => {
                 report.problem(Problem::new("schedule", &id, "it is running at the source too"));
             }
-            Some(_) if matches!(phase, Phase::Finished(cut) | Phase::Cut(cut) if time_of(original.info().update_time) > cut) =>
-            {
+            Some(_) if matches!(phase, Phase::Finished(cut) | Phase::Cut(cut) if changed > cut) => {
                 report.problem(Problem::new("schedule", &id, "it was updated at the source after the hand-over"));
             }
             Some(_) if given_up.contains(&id) => report.problem(given_up::problem(&id)),
@@ -132,7 +145,7 @@ async fn compare_schedules(
             Some(copy) if original.state().paused && !copy.is_paused() => report.uncertain(Problem::new(
                 "schedule",
                 &id,
-                "a user has paused it at the source, and it runs at the target",
+                "a user has paused it at the source, or resumed it at the target",
             )),
             Some(_) => report.count("schedules", 1),
         }
