@@ -50,7 +50,7 @@ pub struct Groups {
     disk: DiskWatch,
     groups: Mutex<BTreeMap<u32, Arc<Group>>>,
     /// State stores that `stored_rows` has opened for shards whose groups have not started yet.
-    opened: Mutex<BTreeMap<u32, Arc<StateStore>>>,
+    pub(super) opened: Mutex<BTreeMap<u32, Arc<StateStore>>>,
     /// State stores of stopped groups, until their last readers are gone.
     pub(super) stopped: Mutex<BTreeMap<u32, Arc<StateStore>>>,
     /// Held while a group starts, so that no group starts twice.

@@ -117,6 +117,25 @@ impl Replica {
 }
 
 impl super::Groups {
+    /// Returns whether this node could lead a shard alone, and shows `visit` the proposals that its rows lack. The shard must have been
+    /// opened by `stored_rows`, and not started.
+    pub fn is_only_voter(&self, shard: u32, mut visit: impl FnMut(bytes::Bytes)) -> Result<bool, StoreError> {
+        let Some(progress) = self.opened.lock().get(&shard).map(|store| store.progress()) else { return Ok(false) };
+        let (log, mut next) = (self.log_store().shard(shard)?, progress.applied.map_or(0, |id| id.index + 1));
+        let stored = progress.meta.membership.as_deref().map(codec::stored_membership_from_bytes).transpose()?;
+        let mut membership = stored.unwrap_or_default().membership().clone();
+        while let Some(entry) = log.read(next, next + 1, usize::MAX)?.pop() {
+            next += 1;
+            match codec::entry_from_store(entry)?.payload {
+                EntryPayload::Membership(later) => membership = later,
+                EntryPayload::Normal(command) => visit(command.proposal.clone()),
+                EntryPayload::Blank => {}
+            }
+        }
+        Ok(membership.voter_ids().eq([self.identity().node])
+            && !super::removal::is_before_tombstone(&log, log.bounds().1))
+    }
+
     /// Like [`Replica::make_only_voter`], for a shard that has not been started.
     pub async fn make_only_voter(&self, shard: u32, then: Command) -> Result<(), StoreError> {
         let (done, durable) = super::log::signal();

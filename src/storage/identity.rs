@@ -33,6 +33,8 @@ pub enum Note {
     PrimaryHasLease,
     /// Why this node must not run alone: members that it has forgotten have called it.
     Called,
+    /// The addresses in `join` at the last start.
+    Join,
     /// How far the cluster of this single founder has grown.
     Grown,
     /// The request id of the `everstep init` that has restored this directory.
@@ -44,7 +46,7 @@ pub enum Note {
 }
 
 impl Note {
-    const ALL: [Self; 11] = [
+    const ALL: [Self; 12] = [
         Self::Founders,
         Self::Started,
         Self::Standby,
@@ -52,6 +54,7 @@ impl Note {
         Self::Claimed,
         Self::PrimaryHasLease,
         Self::Called,
+        Self::Join,
         Self::Grown,
         Self::RestoredBy,
         Self::Uptime,
@@ -67,6 +70,7 @@ impl Note {
             Self::Claimed => "claimed",
             Self::PrimaryHasLease => "primary-has-lease",
             Self::Called => "called",
+            Self::Join => "join",
             Self::Grown => "grown",
             Self::RestoredBy => "restored-by",
             Self::Uptime => "uptime",

@@ -208,8 +208,8 @@ fn lacks_majority(own: &ThisNode<'_>, others: &BTreeSet<u64>) -> Option<String> 
     let (named, cluster_id) = (list(others), own.cluster_id);
     Some(format!(
         "the data directory belongs to another cluster than that of the nodes {named}, although both are named \
-         `{cluster_id}`: if this node was restored from a backup, stop them and move their data_dir aside; otherwise, to join \
-         their cluster, move this node's data_dir aside, or to keep its data, remove them from its `peers`"
+         `{cluster_id}`: to join their cluster, move this node's data_dir aside, or to keep its data, remove them from its `peers` \
+         or `join`. Only if this node was restored from a backup to take their place, stop them and move their data_dir aside"
     ))
 }
 

@@ -6,108 +6,93 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use bytes::Bytes;
 use everstep_base::blocking;
 use everstep_base::config::address::is_loopback;
 use everstep_base::telemetry::throttle::Throttle;
 use everstep_raft::Origin;
 use everstep_storage::identity::Note;
-use everstep_storage::{LogEntry, ShardLog, StoreError};
+use everstep_storage::StoreError;
 use futures::future::join_all;
+use proto::everstep::admin::v1::GreetResponse;
 use proto::Message;
-use statemachine::{op, tables};
+use statemachine::op::op::Kind;
+use statemachine::op::Proposal;
+use statemachine::tables;
 use tokio::time::sleep;
 
 use super::bootstrap::{Bootstrap, BootstrapError};
-use super::{handshake, origin};
+use super::handshake;
 use crate::{Server, SYSTEM_SHARD};
 
 /// Longer than the interval at which members try a node that is down.
 const LISTEN_FOR: Duration = Duration::from_secs(3);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
-const READ_BYTES: usize = 4 << 20;
 
 /// Must run before any shard starts. A node on a loopback address does not listen, so that development servers start at once.
 pub(super) async fn look_for_members(server: &Server, plan: &Bootstrap) -> Result<(), BootstrapError> {
     if let Some(why) = Note::Called.read(&plan.data_dir)? {
         return Err(refusal(server, &why));
     }
-    if server.directory.peers.addresses().count() > 0 {
-        return Ok(());
-    }
-    if plan.join.is_empty() && !is_loopback(&server.metadata.node.peer_address) {
+    let known = known_to_only_voter(server).await?;
+    let will_found = !server.groups.has_data(SYSTEM_SHARD) && plan.join.is_empty();
+    if (will_found || known.is_some()) && plan.voters.len() <= 1 && !is_loopback(&server.metadata.node.peer_address) {
         sleep(LISTEN_FOR).await;
     }
     refuse_forgotten_cluster(server).await?;
-    let caller = server.directory.peers.identity().early_caller();
-    if caller.is_none() && plan.join.is_empty() {
-        return Ok(());
+    if let Some(known) = known {
+        if let Some(node) = unknown_member(server, plan, &known).await? {
+            let why = format!(
+                "node {node} is a member of this cluster, but the data directory is an image from before it joined"
+            );
+            return refuse(server, why).await;
+        }
     }
-    let Some(former) = former_members(server).await? else { return Ok(()) };
-    let unknown = match caller.filter(|caller| !former.contains(caller)) {
-        None => unknown_member(server, &plan.join, &former).await,
-        caller => caller,
-    };
-    let Some(node) = unknown else { return Ok(()) };
-    refuse(
-        server,
-        format!("node {node} is a member of this cluster, but the data directory is an image from before it joined"),
-    )
-    .await
+    // A full disk must not keep the node from starting.
+    server.write_note(Note::Join, plan.join.join(" ")).await.ok();
+    Ok(())
 }
 
-/// Returns the nodes that have left, if the data says that this node is its cluster's only member.
-async fn former_members(server: &Server) -> Result<Option<BTreeSet<u64>>, BootstrapError> {
+/// Returns the present and former members, if this node is the system shard's only voter. Nobody can join without it then.
+pub(super) async fn known_to_only_voter(server: &Server) -> Result<Option<BTreeSet<u64>>, BootstrapError> {
     let Some(rows) = server.groups.stored_rows(SYSTEM_SHARD).await? else { return Ok(None) };
-    let (node, uuid) = (server.directory.this_node(), server.directory.uuid());
-    // After a crash, the founding or a join may be only in the log.
-    let is_alone = match tables::cluster(&rows)? {
-        Some(cluster) => {
-            Some(origin::uuid_of(&cluster)) == uuid && tables::nodes(&rows)?.iter().map(|it| it.node_id).eq([node])
-        }
-        None => uuid.is_some() && is_founder(server),
+    let mut nodes = tables::nodes(&rows)?;
+    let visit = |proposal: Bytes| match Proposal::decode(proposal).ok().and_then(|proposal| proposal.op?.kind) {
+        Some(Kind::InitCluster(init)) => nodes.extend(init.nodes),
+        Some(Kind::RestoreCluster(restore)) => nodes.extend(restore.nodes),
+        Some(Kind::JoinNode(join)) => nodes.extend(join.node),
+        _ => {}
     };
-    let former: BTreeSet<_> = tables::members(&rows)?.iter().map(|it| it.node_id).filter(|id| *id != node).collect();
-    let log = server.groups.log_store().shard(SYSTEM_SHARD)?;
-    Ok((is_alone && blocking::in_place(|| joined(&log))?.iter().all(|id| *id == node || former.contains(id)))
-        .then_some(former))
+    let is_only_voter = blocking::in_place(|| server.groups.is_only_voter(SYSTEM_SHARD, visit))?;
+    let others = tables::members(&rows)?.into_iter().map(|it| it.node_id).chain(nodes.iter().map(|it| it.node_id));
+    Ok(is_only_voter.then(|| others.chain([server.directory.this_node()]).collect()))
 }
 
-fn is_founder(server: &Server) -> bool {
-    server.directory.peers.identity().origin().founders.iter().eq([&server.directory.this_node()])
-}
-
-/// Returns the nodes that have asked to join.
-fn joined(log: &ShardLog) -> Result<BTreeSet<u64>, StoreError> {
-    let node = |entry: &LogEntry| match op::Proposal::decode(entry.payload.clone()).ok()?.op?.kind? {
-        op::op::Kind::JoinNode(join) => Some(join.node?.node_id),
-        _ => None,
+/// Returns another member that has called, or is named in `join`. Waits for the addresses that were added since the last start;
+/// the others may be of nodes that are gone.
+async fn unknown_member(server: &Server, plan: &Bootstrap, known: &BTreeSet<u64>) -> Result<Option<u64>, StoreError> {
+    let (warnings, before) = (Throttle::new(WARNING_INTERVAL), Note::Join.read(&plan.data_dir)?);
+    let of_members = server.directory.peers.addresses().all();
+    let is_new = |address: &String| {
+        !of_members.contains(address) && before.as_ref().is_some_and(|all| all.split(' ').all(|old| old != address))
     };
-    let (mut nodes, mut next) = (BTreeSet::new(), 0);
+    let is_ours = |its: &&GreetResponse| {
+        Origin::parse(&its.origin).uuid.is_some_and(|uuid| Some(uuid) == server.directory.uuid())
+    };
     loop {
-        let entries = log.read(next, u64::MAX, READ_BYTES)?;
-        let Some(last) = entries.last() else { return Ok(nodes) };
-        nodes.extend(entries.iter().filter(|entry| entry.is_proposal()).filter_map(node));
-        next = last.id.index + 1;
-    }
-}
-
-/// Returns a later member of this cluster that runs at one of the addresses. A node that has always been alone waits for all
-/// answers. In any other, `join` may name nodes that are gone.
-async fn unknown_member(server: &Server, addresses: &[String], former: &BTreeSet<u64>) -> Option<u64> {
-    let (warnings, must_wait) = (Throttle::new(WARNING_INTERVAL), former.is_empty() && is_founder(server));
-    let is_unknown = |node| node != server.directory.this_node() && !former.contains(&node);
-    loop {
-        let answers = join_all(addresses.iter().map(|address| handshake::ask(address, server))).await;
-        let others = || answers.iter().flatten().filter(|its| is_unknown(its.node_id));
-        let member = others().find(|its| Origin::parse(&its.origin).uuid == server.directory.uuid());
-        if member.is_some() || !must_wait || (answers.iter().all(Option::is_some) && others().all(|its| !its.opening)) {
-            return member.map(|its| its.node_id);
-        }
+        let answers = join_all(plan.join.iter().map(|address| handshake::ask(address, server))).await;
+        let members = answers.iter().flatten().filter(is_ours).map(|its| its.node_id);
+        let member = members.chain(server.directory.peers.identity().early_caller()).find(|node| !known.contains(node));
+        let silent = plan.join.iter().zip(&answers).find(|(address, answer)| {
+            is_new(address) && answer.as_ref().is_none_or(|its| its.opening && !known.contains(&its.node_id))
+        });
+        let (None, Some((address, _))) = (member, silent) else { return Ok(member) };
         if warnings.admit("silent").is_some() {
             tracing::warn!(
-                "`join` names nodes that the data directory does not know, so it may be an older image; waiting until all \
-                 answer. If this node has never had other members, remove `join`"
+                address,
+                "`join` names a node that the data directory does not know, so it may be an older image; waiting for \
+                 its answer. If that node is no member, remove it from `join`"
             );
         }
         sleep(RETRY_DELAY).await;

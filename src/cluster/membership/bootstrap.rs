@@ -93,7 +93,7 @@ pub async fn bootstrap(server: &Arc<Server>, plan: &Bootstrap) -> Result<(), Boo
     }
     server.tasks.spawn("uptime", health::rollback::record_uptime(server.clone()));
     if let Some(path) = plan.member_file.clone().filter(|path| server.metadata.names_no_member || path.exists()) {
-        member_file::check(server, &path)?;
+        member_file::check(server, &path).await?;
         server.tasks.spawn("member file", member_file::keep(server.clone(), path));
     }
     // The admission check must finish before any local replica can vote.

@@ -24,13 +24,19 @@ const RETRY_DELAY: Duration = Duration::from_secs(10);
 const RECOVERED: &str = "This node was recovered from a cluster with other members.";
 
 /// Fails if the node has the file, and its data is gone or older. With `join` or `peers`, an empty directory asks the others.
-pub(super) fn check(server: &Server, path: &Path) -> Result<(), BootstrapError> {
+pub(super) async fn check(server: &Server, path: &Path) -> Result<(), BootstrapError> {
     let Some(text) = identity::read_marker(path)? else { return Ok(()) };
     let steps = noted_steps(server)?;
     let is_whole = match describe(server) {
-        Some(own) => {
-            text.strip_prefix(&own).is_none_or(|of_file| of_file.parse().is_ok_and(|of_file| steps >= of_file))
-        }
+        Some(own) => match text.strip_prefix(&own) {
+            Some(of_file) => of_file.parse().is_ok_and(|of_file| steps >= of_file),
+            None if text == RECOVERED => true,
+            // A recovery or a restore has no founders. So a lone founder is older than the file.
+            None => {
+                server.directory.peers.identity().origin().founders.is_empty()
+                    || super::alone::known_to_only_voter(server).await?.is_none()
+            }
+        },
         None => !server.metadata.names_no_member,
     };
     if is_whole || simulation::omits(Safeguard::FoundersRecord) {

@@ -104,9 +104,17 @@ pub async fn emptied_first_node() {
 }
 
 /// The whole machine of the node from which a cluster has grown returns to the time when it was alone.
-pub async fn first_machine_set_back() {
+pub async fn first_machine_set_back(has_shrunk: bool) {
     let (mut site, image) = (Site::new(1..=1, None), data_dir(1).with_extension("image"));
     bring_up(&site).await;
+    if has_shrunk {
+        site.nodes.push(4);
+        bring_up(&site).await;
+        let request = RemoveNodeRequest { node_id: 4, ..Default::default() };
+        operator::within(20, operator::admin(1).remove_node(request)).await.expect("both nodes work");
+        site.nodes.pop();
+        growth::come_to_rest(&site).await;
+    }
     machines::copy_at_rest(&data_dir(1), &image);
     site.nodes.extend([2, 3]);
     bring_up(&site).await;
