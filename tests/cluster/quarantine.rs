@@ -86,6 +86,13 @@ impl Cluster {
         .await;
     }
 
+    /// Pauses node 3 once the leader streams to it. A shard does not wait for a node that cannot have the failed entry.
+    async fn pause_third_node(&self) {
+        let has_caught_up = async || (self.status()["shards"][1]["replicas"][2]["lag"] == 0).then_some(());
+        until("node 3 has caught up", has_caught_up).await;
+        self.nodes[2].signal("STOP");
+    }
+
     fn quarantined(&self) -> Option<Vec<String>> {
         let all: Vec<Value> = serde_json::from_str(&self.run("quarantine list --json").ok()?).expect("JSON");
         Some(all.iter().map(|one| format!("{} {}", one["id"], one["op"]).replace('"', "")).collect())
@@ -249,7 +256,7 @@ async fn an_operator_can_refuse_a_failed_entry_while_a_replica_is_unreachable() 
     let client = cluster.client(0);
     cluster.run("cluster transfer 1 1").expect("node 1 leads");
     start(&client, "signal").await;
-    cluster.nodes[2].signal("STOP");
+    cluster.pause_third_node().await;
     let signaled = tokio::spawn(async move { signal(&client, "signal").await });
     let failed_on = |cluster: &Cluster, node: usize| {
         let failed = cluster.status()["nodes"][node]["replicas"][1]["failed_entry"].clone();
@@ -278,7 +285,7 @@ async fn refusing_a_tick_lists_the_affected_workflows() {
     let client = cluster.client(0);
     cluster.run("cluster transfer 1 1").expect("node 1 leads");
     start(&client, "untouched").await;
-    cluster.nodes[2].signal("STOP");
+    cluster.pause_third_node().await;
     let timeout = Some(prost_types::Duration { seconds: 1, nanos: 0 });
     let timer = StartTimerCommandAttributes { timer_id: "t".into(), start_to_fire_timeout: timeout };
     let timer = Attributes::StartTimerCommandAttributes(timer);
