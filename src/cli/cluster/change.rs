@@ -223,7 +223,10 @@ async fn wait_until_removed(
         return Ok(begun);
     }
     output.step(&begun)?;
-    let gone = |status: &ClusterStatusResponse| status.nodes.iter().all(|node| node.node_id != id);
+    let gone = |status: &ClusterStatusResponse| {
+        status.nodes.iter().all(|node| node.node_id != id)
+            && status.shards.iter().all(|shard| !shard.voters.contains(&id))
+    };
     wait(nodes, waiting.timeout, &gone, "", output).await?;
     Ok(format!("node {id} is removed"))
 }
@@ -242,7 +245,7 @@ pub(super) async fn wait(
     loop {
         let answer = nodes.status().await;
         if let Ok(status) = &answer {
-            if done(status) {
+            if is_current(status) && done(status) {
                 return Ok(());
             }
             let lines: Vec<String> =
@@ -268,6 +271,14 @@ pub(super) async fn wait(
     }
 }
 
+/// Returns whether the answering node has applied what the system shard's leader has committed. One that has just started shows
+/// the members of an earlier time.
+fn is_current(status: &ClusterStatusResponse) -> bool {
+    let lags = |shard: &ShardStatus| shard.replicas.iter().any(|its| its.node_id == status.answered_by && its.lag > 0);
+    !status.cluster_id.is_empty()
+        && status.shards.iter().any(|shard| shard.shard == 0 && shard.leader != 0 && !lags(shard))
+}
+
 fn progress(shard: &ShardStatus) -> Option<String> {
     // If the Raft group already has the target voters, its leader is about to mark the placement as settled.
     if shard.settled || shard.voters == shard.target {
@@ -284,6 +295,16 @@ fn progress(shard: &ShardStatus) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_starting_node_does_not_end_the_wait() {
+        let status = |(leader, lag)| {
+            let replicas = vec![admin::ShardReplica { node_id: 1, lag, ..Default::default() }];
+            let shards = vec![ShardStatus { leader, replicas, ..Default::default() }];
+            ClusterStatusResponse { cluster_id: "c".into(), answered_by: 1, shards, ..Default::default() }
+        };
+        assert_eq!([(0, 0), (2, 7), (2, 0)].map(status).each_ref().map(is_current), [false, false, true]);
+    }
 
     #[test]
     fn progress_of_a_shard_is_one_line() {
