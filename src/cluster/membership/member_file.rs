@@ -21,21 +21,19 @@ use super::bootstrap::BootstrapError;
 use crate::Server;
 
 const RETRY_DELAY: Duration = Duration::from_secs(10);
+const INHERITED: &str = "inherited-member-file";
 const RECOVERED: &str = "This node was recovered from a cluster with other members.";
 
 /// Fails if the node has the file, and its data is gone or older. With `join` or `peers`, an empty directory asks the others.
 pub(super) async fn check(server: &Server, path: &Path) -> Result<(), BootstrapError> {
-    let Some(text) = identity::read_marker(path)? else { return Ok(()) };
+    let text = identity::read_marker(path)?;
+    let is_inherited = is_inherited(server, text.as_deref().unwrap_or_default())?;
+    let Some(text) = text else { return Ok(()) };
     let steps = noted_steps(server)?;
     let is_whole = match describe(server) {
         Some(own) => match text.strip_prefix(&own) {
             Some(of_file) => of_file.parse().is_ok_and(|of_file| steps >= of_file),
-            None if text == RECOVERED => true,
-            // A recovery or a restore has no founders. So a lone founder is older than the file.
-            None => {
-                server.directory.peers.identity().origin().founders.is_empty()
-                    || super::alone::known_to_only_voter(server).await?.is_none()
-            }
+            None => text == RECOVERED || is_inherited || super::alone::known_to_only_voter(server).await?.is_none(),
         },
         None => !server.metadata.names_no_member,
     };
@@ -47,6 +45,17 @@ pub(super) async fn check(server: &Server, path: &Path) -> Result<(), BootstrapE
          data_dir, or start with another node_id, a new data_dir and `join`. If that cluster is gone for good, delete {}",
         path.display()
     )))
+}
+
+/// Returns whether the file is as a recovered or restored directory found it at its first start. Such a cluster has no founders.
+fn is_inherited(server: &Server, text: &str) -> Result<bool, StoreError> {
+    let (origin, path) = (server.directory.peers.identity().origin(), server.data_dir().join(INHERITED));
+    let Some(uuid) = origin.uuid.as_ref().filter(|_| origin.founders.is_empty()) else { return Ok(false) };
+    let found = format!("{uuid}:{text}");
+    match identity::read_marker(&path)?.filter(|first| first.starts_with(uuid.as_str())) {
+        Some(first) => Ok(first == found),
+        None => identity::set_marker(&path, Some(&found)).map(|()| true),
+    }
 }
 
 fn noted_steps(server: &Server) -> Result<usize, StoreError> {
