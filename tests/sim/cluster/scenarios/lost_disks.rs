@@ -108,11 +108,13 @@ pub async fn first_machine_set_back(has_shrunk: bool) {
     let (mut site, image) = (Site::new(1..=1, None), data_dir(1).with_extension("image"));
     bring_up(&site).await;
     if has_shrunk {
-        site.nodes.push(4);
+        site.nodes.extend([4, 5]);
         bring_up(&site).await;
-        let request = RemoveNodeRequest { node_id: 4, ..Default::default() };
-        operator::within(20, operator::admin(1).remove_node(request)).await.expect("both nodes work");
-        site.nodes.pop();
+        for node_id in site.nodes.split_off(1) {
+            let request = RemoveNodeRequest { node_id, ..Default::default() };
+            operator::within(20, operator::admin(1).remove_node(request)).await.expect("all nodes work");
+            seconds(10).await;
+        }
         growth::come_to_rest(&site).await;
     }
     machines::copy_at_rest(&data_dir(1), &image);
