@@ -330,7 +330,9 @@ impl Group {
     }
 
     pub(super) async fn stop(&self) {
-        if let Err(error) = self.raft.shutdown().await {
+        // openraft's `shutdown` is not cancel safe: if it is dropped, the group's later calls panic.
+        let raft = self.raft.clone();
+        if let Err(error) | Ok(Err(error)) = tokio::spawn(async move { raft.shutdown().await }).await {
             tracing::warn!(shard = self.shard, %error, "the Raft group did not stop cleanly");
         }
         self.failed_entries.close();

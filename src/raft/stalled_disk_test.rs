@@ -2,8 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use super::test_kit::{proposal, Cluster, TEST_TIMEOUT};
-use super::RaftConfig;
+use futures::FutureExt;
+
+use super::test_kit::{proposal, until, Cluster, TEST_TIMEOUT};
+use super::{RaftConfig, ReadError};
 use crate::storage::test_disk::TestDisk;
 
 /// Election timeouts so long that even a slow machine holds no election.
@@ -41,4 +43,14 @@ async fn a_leader_whose_log_cannot_be_synced_goes_on() {
     let last = cluster.propose("after").await;
     cluster.all_equal_at(last).await;
     assert_eq!(cluster.leader().await, leader);
+}
+
+/// A node that shuts down cancels a stop that waits for the disk.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_group_refuses_calls_after_a_cancelled_stop() {
+    let cluster = Cluster::start(1, config()).await;
+    let group = &cluster.nodes[&cluster.leader().await].group;
+    group.stop().now_or_never();
+    until(|| group.status().stopped.is_some()).await;
+    assert!(matches!(group.read_index().await, Err(ReadError::Stopped { .. })));
 }
