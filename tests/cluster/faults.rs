@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use everstep::chaos::{verify, Journal, Load, Worker};
 
 use super::dev::{self, Cluster};
-use super::process::{everstep, Process};
+use super::process::{everstep, everstep_at, Process};
 use super::LANES;
 
 /// Mount option for the small test file system. It must hold a node's data and the free space reserve of 64 MiB.
@@ -195,7 +195,8 @@ async fn a_removed_node_whose_disk_is_full_stops() {
     disk.fill(20 << 20);
     until("its disk is full", &cluster, |status| status.nodes.iter().any(|seen| seen.node_id == 4 && seen.disk_full))
         .await;
-    everstep(&["remove", "4", "--timeout", "60"], &cluster);
+    // The command knows only the node that stops.
+    everstep_at(&fourth.peer.to_string(), &["remove", "4", "--timeout", "60"], &cluster);
     assert_eq!(fourth.wait(TIMEOUT).await, Some(Some(78)), "{}", fourth.log());
     assert!(fourth.log().contains("node 4 was removed from the cluster"), "{}", fourth.log());
 }

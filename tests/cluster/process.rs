@@ -13,6 +13,7 @@ use super::dev::{self, Cluster};
 pub struct Process {
     pub id: u64,
     pub api: SocketAddr,
+    pub peer: SocketAddr,
     config: PathBuf,
     data: PathBuf,
     child: Child,
@@ -48,7 +49,14 @@ impl Process {
         let path = directory.join(format!("node-{}.toml", config.node_id));
         fs_err::write(&path, config.to_toml().expect("it can be written")).expect("written");
         let child = spawn(&path, environment);
-        Self { id: config.node_id, api: config.listen.api, config: path, data: config.data_dir, child }
+        Self {
+            id: config.node_id,
+            api: config.listen.api,
+            peer: config.listen.peer,
+            config: path,
+            data: config.data_dir,
+            child,
+        }
     }
 
     pub fn kill(&mut self) {
@@ -117,10 +125,14 @@ fn spawn(config: &Path, environment: &[(&str, &str)]) -> Child {
 /// Runs an `everstep cluster` command and returns its output. Panics if the command fails.
 pub fn everstep(arguments: &[&str], cluster: &Cluster) -> String {
     let peers: Vec<String> = cluster.peers().iter().map(ToString::to_string).collect();
+    everstep_at(&peers.join(","), arguments, cluster)
+}
+
+pub fn everstep_at(address: &str, arguments: &[&str], cluster: &Cluster) -> String {
     let output = Command::new(env!("CARGO_BIN_EXE_everstep"))
         .args(["cluster"])
         .args(arguments)
-        .args(["--address", &peers.join(",")])
+        .args(["--address", address])
         .output()
         .expect("the command runs");
     let text = format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));

@@ -81,7 +81,8 @@ async fn wait_for_splits(nodes: &Nodes, count: u32, waiting: &Waiting, output: O
         was_set.set(was_set.get() || status.wanted_shards >= count);
         was_set.get() && progress(status).is_none()
     };
-    wait(nodes, waiting.timeout, &is_over, "", output).await?;
+    let missed = "the end of the splits was not seen, or another command intervened: see `everstep cluster status`";
+    wait(nodes, waiting.timeout, &is_over, missed, output).await?;
     let reached = shard_count(&nodes.status().await?);
     ensure!(reached == count, "another command intervened, and the cluster has {}", data_shards(reached));
     Ok(())
@@ -129,7 +130,8 @@ impl Replicas {
             };
             status.replicas_on_voters == (self.on == Holders::Voters) && status.shards.iter().skip(1).all(is_placed)
         };
-        let missed = "the choice is recorded, but not all nodes have followed it yet: see `everstep cluster status`";
+        let missed =
+            "not all nodes have followed the choice yet, or another was made meanwhile: see `everstep cluster status`";
         wait(&self.nodes, self.waiting.timeout, &is_over, missed, output).await?;
         Ok(format!("each data shard is stored by {who}"))
     }

@@ -132,7 +132,8 @@ impl Join {
                 .iter()
                 .any(|node| node.node_id == id && node.up && member_state(&node.member) == MemberState::Active)
         };
-        let missing = format!("node {id} has not asked to join: start it with `join` in its configuration");
+        let missing = format!("node {id} is not in its place yet: see `everstep cluster status`. If that does not list it, start it with \
+             `join` in its configuration");
         wait(&self.nodes, self.timeout, &joined, &missing, output).await?;
         Ok(format!("node {id} is in its place"))
     }
@@ -141,8 +142,9 @@ impl Join {
 impl Remove {
     pub(super) async fn run(self, output: Output) -> anyhow::Result<String> {
         let request = admin::RemoveNodeRequest { node_id: self.node, ignore_goal: false, force: self.removal.force };
-        let begun = report(self.nodes.any().await?.remove_node(request).await, &format!("node {} leaves", self.node))?;
-        wait_until_removed(&self.nodes, self.node, &self.waiting, begun, output).await
+        let nodes = self.nodes.outlasting(self.node).await?;
+        let begun = report(nodes.any().await?.remove_node(request).await, &format!("node {} leaves", self.node))?;
+        wait_until_removed(&nodes, self.node, &self.waiting, begun, output).await
     }
 }
 
@@ -151,8 +153,9 @@ impl Replace {
         let (old, new) = (self.old, self.new);
         let request = admin::ReplaceNodeRequest { node_id: old, replaced_by: new, force: self.removal.force };
         let done = format!("node {old} leaves and node {new} takes its place");
-        let begun = report(self.nodes.any().await?.replace_node(request).await, &done)?;
-        wait_until_removed(&self.nodes, old, &self.waiting, begun, output).await
+        let nodes = self.nodes.outlasting(old).await?;
+        let begun = report(nodes.any().await?.replace_node(request).await, &done)?;
+        wait_until_removed(&nodes, old, &self.waiting, begun, output).await
     }
 }
 
@@ -227,7 +230,8 @@ async fn wait_until_removed(
         status.nodes.iter().all(|node| node.node_id != id)
             && status.shards.iter().all(|shard| !shard.voters.contains(&id))
     };
-    wait(nodes, waiting.timeout, &gone, "", output).await?;
+    let missed = "the removal is recorded, but its end was not seen: see `everstep cluster status`";
+    wait(nodes, waiting.timeout, &gone, missed, output).await?;
     Ok(format!("node {id} is removed"))
 }
 
@@ -259,7 +263,7 @@ pub(super) async fn wait(
         if began.elapsed() >= timeout {
             match answer {
                 Err(error) => return Err(error),
-                Ok(_) if printed.is_empty() && !before.is_empty() => bail!("{before}"),
+                Ok(_) if printed.is_empty() => bail!("{before}"),
                 Ok(_) => bail!(
                     "not finished after {}, but still in progress: {}",
                     duration::format(timeout),

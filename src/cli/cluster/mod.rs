@@ -12,7 +12,7 @@ use everstep_base::output::Output;
 use everstep_base::tls::{self, Connector};
 use everstep_cluster::problems;
 use proto::everstep::admin::v1::admin_client::AdminClient;
-use proto::everstep::admin::v1::{ClusterStatusRequest, ClusterStatusResponse};
+use proto::everstep::admin::v1::{ClusterStatusRequest, ClusterStatusResponse, GreetRequest};
 use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
@@ -186,6 +186,26 @@ impl Nodes {
 
     pub(super) async fn status(&self) -> anyhow::Result<ClusterStatusResponse> {
         Ok(self.first().await?.1)
+    }
+
+    /// Adds the other members' addresses if the node that answers is about to leave. Seen from here, an address may lead to another
+    /// cluster, so each has to show the same origin.
+    async fn outlasting(mut self, leaving: u64) -> anyhow::Result<Self> {
+        let (first, status) = self.first().await?;
+        if status.answered_by != leaving {
+            return Ok(self);
+        }
+        let origin = |mut client: AdminClient<Channel>| async move {
+            Some(timeout(STATUS_TIMEOUT, client.greet(GreetRequest::default())).await.ok()?.ok()?.into_inner().origin)
+        };
+        let (own, connector) = (&origin(first).await, &self.tls.connector(Some(&PeerTls::default().name))?);
+        let members =
+            status.nodes.into_iter().filter(|node| node.up && node.node_id != leaving).map(|node| async move {
+                let its = origin(AdminClient::new(connector.connect_lazy(&endpoint(&node.peer_address).ok()?))).await?;
+                (Some(its) == *own).then_some(node.peer_address)
+            });
+        self.address.splice(..0, futures::future::join_all(members).await.into_iter().flatten());
+        Ok(self)
     }
 
     /// Returns the id of every node in the cluster, with an admin client for that node.
