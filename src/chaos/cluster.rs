@@ -1,10 +1,10 @@
 //! Access to the cluster under test: reads its status and injects faults.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::{anyhow, bail, ensure, Context};
+use everstep_base::config::address::is_loopback;
 use everstep_base::config::location::region_of;
 use everstep_base::tls::Connector;
 use proto::everstep::admin::v1 as admin;
@@ -47,11 +47,8 @@ impl Cluster {
     }
 
     pub fn possible_faults(&self) -> PossibleFaults {
-        let loopback = |node: &admin::NodeStatus| {
-            node.peer_address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback())
-        };
         PossibleFaults {
-            processes: self.nodes.values().all(|node| loopback(node) && is_node(node.pid)),
+            processes: self.nodes.values().all(|node| is_loopback(&node.peer_address) && is_node(node.pid)),
             cuts: self.nodes.values().all(|node| node.chaos),
             zones: self.areas(Area::Zone).len(),
             regions: self.areas(Area::Region).len(),

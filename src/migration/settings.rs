@@ -140,16 +140,24 @@ pub async fn describe_queue(
     }
 }
 
-/// Gives the target's task queues the limits and fairness weights of the source's. Temporal does not list its queues,
-/// so only those in `met` and those that have settings at the target are looked at there.
-pub async fn copy_queue_settings(migration: &Migration, mut met: Names, report: &mut Report) -> anyhow::Result<()> {
-    if migration.source.is_everstep() {
-        met.queues = migration.source.configured_queues().await?.into_iter().collect();
-    } else if met.queues.len() == NAMES_MAX {
-        report.note(format!("only the settings of the first {NAMES_MAX} task queues were copied"));
+/// Makes `met` name the task queues that may have settings on either side. Temporal does not list its queues, so only those
+/// that were met count there. Returns false if these were too many to remember.
+async fn find_queues(migration: &Migration, met: &mut Names) -> Result<bool, Failed> {
+    let Migration { source, target, .. } = migration;
+    let are_all = source.is_everstep() || met.queues.len() < NAMES_MAX;
+    if source.is_everstep() {
+        met.queues = source.configured_queues().await?.into_iter().collect();
     }
-    if migration.target.is_everstep() {
-        met.queues.extend(migration.target.configured_queues().await?);
+    if target.is_everstep() {
+        met.queues.extend(target.configured_queues().await?);
+    }
+    Ok(are_all)
+}
+
+/// Gives the target's task queues the limits and fairness weights of the source's.
+pub async fn copy_queue_settings(migration: &Migration, mut met: Names, report: &mut Report) -> anyhow::Result<()> {
+    if !find_queues(migration, &mut met).await? {
+        report.note(format!("only the settings of the first {NAMES_MAX} task queues were copied"));
     }
     let copied = futures::stream::iter(&met.queues).map(|name| async move {
         let of_workflows = copy_queue(migration, name, TaskQueueType::Workflow).await?;
@@ -204,14 +212,9 @@ pub async fn queues_with_other_limits(
     report: &mut Report,
 ) -> Result<Vec<String>, Failed> {
     let Migration { source, target, .. } = migration;
-    if source.is_everstep() {
-        met.queues = source.configured_queues().await?.into_iter().collect();
-    } else if met.queues.len() == NAMES_MAX {
+    if !find_queues(migration, &mut met).await? {
         let reason = format!("only the limits of the first {NAMES_MAX} task queues were compared");
         report.uncertain(Problem::new("namespace", &source.namespace, reason));
-    }
-    if target.is_everstep() {
-        met.queues.extend(target.configured_queues().await?);
     }
     let compared = futures::stream::iter(met.queues).map(|name| async move {
         let mut differs = crate::concurrency::differs(migration, &name).await?;
