@@ -213,3 +213,51 @@ async fn retire(server: &Server, group: &Group) -> anyhow::Result<()> {
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use proto::everstep::admin::v1::{BackupStatus, NodeStatus, ReplicaStatus, ShardStatus};
+
+    use super::*;
+
+    /// Returns the status of healthy nodes with three data shards.
+    fn healthy(nodes: u64) -> ClusterStatusResponse {
+        let replicas = vec![ReplicaStatus { shard: 1, bytes: 1 << 30, ..Default::default() }];
+        let node = NodeStatus { up: true, disk_free_bytes: 1 << 40, replicas, ..Default::default() };
+        let shard =
+            |shard| ShardStatus { shard, leader: 1, voters: vec![1, 2, 3], settled: true, ..Default::default() };
+        ClusterStatusResponse {
+            nodes: (1..=nodes).map(|node_id| NodeStatus { node_id, ..node.clone() }).collect(),
+            shards: (0..=3).map(shard).collect(),
+            replicas_on_voters: true,
+            ..Default::default()
+        }
+    }
+
+    #[test]
+    fn a_split_that_cannot_work_has_a_reason() {
+        let names = |reason: &str, change: fn(&mut ClusterStatusResponse)| {
+            let mut status = healthy(3);
+            change(&mut status);
+            let found = obstacle(&status, 1).unwrap_or_default();
+            assert!(found.contains(reason), "{found:?} lacks {reason:?}");
+        };
+        assert_eq!(obstacle(&healthy(3), 1), None);
+        names("node 2", |status| status.nodes[1].up = false);
+        names("node 3", |status| status.nodes[2].disk_free_bytes = 1 << 20);
+        names("quarantined", |status| status.quarantined_count = 1);
+        names("only reads", |status| status.sealed = true);
+        names("denied", |status| {
+            status.nodes[0].backup = Some(BackupStatus { error: "denied".into(), ..Default::default() })
+        });
+    }
+
+    #[test]
+    fn more_nodes_or_large_shards_call_for_a_split() {
+        let mut status = healthy(3);
+        assert_eq!(advice(&status), [""; 0]);
+        assert_eq!(advice(&healthy(6)), ["6 nodes share only 3 data shards: run `everstep cluster shards 12`."]);
+        status.shards[2].bytes = 70_000_000_000;
+        assert_eq!(advice(&status), ["Shard 2 has 70 GB, and is slow to move: run `everstep cluster shards 6`."]);
+    }
+}
