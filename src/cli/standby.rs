@@ -188,7 +188,7 @@ impl Promote {
         }
         text += match (is_complete, is_fenced) {
             (true, _) => "",
-            (false, true) if has_lease_ended => "The primary's lease has ended, so it accepts no more writes, unless it was restarted with other backup settings.\n",
+            (false, true) if has_lease_ended => "The primary's lease has ended, so it accepts no more writes, unless it was restarted with `backup.break_lease` or another storage.\n",
             (false, true) => {
                 "If the primary still runs, it seals itself once it reaches the storage that this standby followed.\n"
             }

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use proto::everstep::admin::v1::BackupStatus;
 use tokio::sync::watch;
 
-use crate::admin::failover::{remembers_standby, FailoverState};
+use crate::admin::failover::FailoverState;
 use crate::health::links::Links;
 use crate::health::rollback::Uptimes;
 use crate::health::round_trips::RoundTrips;
@@ -48,9 +48,7 @@ impl Server {
     pub fn new(options: RouterOptions, metadata: NodeMetadata) -> Result<Arc<Self>, StoreError> {
         let founders = Founders::parse(&Note::Founders.read(&metadata.data_dir)?.unwrap_or_default());
         let failover = FailoverState::load(&metadata.data_dir)?;
-        if metadata.wants_lease && remembers_standby(&metadata.data_dir)? {
-            options.directory.require_lease();
-        }
+        options.directory.require_lease(failover.needs_lease(metadata.wants_lease));
         let uptimes = Uptimes::load(&metadata, options.groups.log_store())?;
         if uptimes.own().doubts_log {
             options.groups.keep_unconfirmed_entries();

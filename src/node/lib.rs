@@ -36,7 +36,7 @@ use everstep_cluster::lifecycle::Phase;
 use everstep_cluster::tasks::{Fatal, Tasks};
 use everstep_cluster::{
     balance, bootstrap, drain, lifecycle, AdminService, Bootstrap, BootstrapError, Directory, Namespaces, NodeMetadata,
-    Peers, Router, RouterOptions, Server,
+    Peers, Router, RouterOptions, Server, SYSTEM_SHARD,
 };
 use everstep_effects::{
     count_running_tasks, lead_shards, report_backlogs, CallbackSender, DispatcherParts, EffectDispatcher,
@@ -172,10 +172,12 @@ impl Node {
 
         let rebuilt = backup::rebuild_own_shards(backend.server.clone(), backup.source_keys.clone());
         backend.tasks.spawn("shards from the backup", rebuilt);
+        let is_new = !backend.groups.has_data(SYSTEM_SHARD);
         let start = bootstrap(&backend.server, &plan)
-            .and_then(|()| backend.back_up(&config, backup, certificates.connector.clone()).map(Ok));
+            .err_into()
+            .and_then(|()| backend.back_up(&config, backup, certificates.connector.clone(), is_new));
         let started = tokio::select! {
-            started = start => started.map_err(anyhow::Error::from),
+            started = start => started,
             why = backend.tasks.failed() => Err(anyhow!(why)),
         };
         if let Err(error) = started {
@@ -424,15 +426,36 @@ impl Backend {
 
     /// Starts the background tasks that follow a primary's backup and keep this cluster's own up to date. If a standby was
     /// promoted while this cluster was down, seals the cluster first, so that it acknowledges no write.
-    async fn back_up(&self, config: &Config, storages: Storages, connector: Connector) {
+    async fn back_up(
+        &self,
+        config: &Config,
+        storages: Storages,
+        connector: Connector,
+        is_new: bool,
+    ) -> anyhow::Result<()> {
         self.tasks.spawn("standby", backup::follow(self.server.clone(), storages.source_keys));
-        let Some(storage) = storages.own else { return };
-        let fence = backup::Fence { storage: storage.clone(), server: self.server.clone() };
+        let fence = storages.own.map(|storage| backup::Fence { storage, server: self.server.clone() });
+        if self.server.neglects_lease(is_new).await? {
+            match &fence {
+                Some(fence) => fence.give_up_lease().await,
+                None => anyhow::ensure!(
+                    config.backup.break_lease,
+                    "backup.storage is missing, but standbys rely on this cluster's lease there. To give it up, first restart all \
+                     nodes with that storage and `backup.lease = false`. If the storage cannot be reached, stop all standbys, make \
+                     sure that none was promoted, and set `backup.break_lease = true`"
+                ),
+            }
+            self.server.forget_lease()?;
+            tracing::warn!(is_storage_told = fence.is_some(), "this node now accepts writes without a lease");
+        }
+        let Some(fence) = fence else { return Ok(()) };
+        let storage = fence.storage.clone();
         fence.wait_until_checked().await;
         self.tasks.spawn("fence", fence.watch(config.backup.log_every));
         let own = self.peers.node(config.node_id).unwrap_or_default();
         let source = Source::new(connector, vec![own.peer_address]);
         self.tasks.spawn("backup", backup::archive(config.backup.clone(), storage, source, self.server.clone()));
+        Ok(())
     }
 }
 
@@ -489,6 +512,7 @@ fn plan(config: &Config) -> Bootstrap {
         data_shards: config.data_shards,
         voters,
         join: config.join.clone(),
+        pods: Vec::new(),
         namespaces: namespaces.collect(),
         search_attributes: attributes
             .iter()

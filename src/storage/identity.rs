@@ -25,6 +25,8 @@ pub enum Note {
     Started,
     /// Whether a standby was created from this cluster's backup.
     Standby,
+    /// Standbys may rely on this node to write only with a lease.
+    Lease,
     /// The cluster that has taken the place of this standby's primary, or of this cluster in a recovery.
     Rival,
     /// Whether this standby has claimed its primary's place.
@@ -37,6 +39,8 @@ pub enum Note {
     Join,
     /// How far the cluster of this single founder has grown.
     Grown,
+    /// The member file as a recovered or restored directory found it at its first start.
+    InheritedMemberFile,
     /// The request id of the `everstep init` that has restored this directory.
     RestoredBy,
     /// When this node and the others have run.
@@ -46,16 +50,18 @@ pub enum Note {
 }
 
 impl Note {
-    const ALL: [Self; 12] = [
+    const ALL: [Self; 14] = [
         Self::Founders,
         Self::Started,
         Self::Standby,
+        Self::Lease,
         Self::Rival,
         Self::Claimed,
         Self::PrimaryHasLease,
         Self::Called,
         Self::Join,
         Self::Grown,
+        Self::InheritedMemberFile,
         Self::RestoredBy,
         Self::Uptime,
         Self::Recovery,
@@ -66,12 +72,14 @@ impl Note {
             Self::Founders => "founders",
             Self::Started => "started",
             Self::Standby => "has-standby",
+            Self::Lease => "lease",
             Self::Rival => "rival",
             Self::Claimed => "claimed",
             Self::PrimaryHasLease => "primary-has-lease",
             Self::Called => "called",
             Self::Join => "join",
             Self::Grown => "grown",
+            Self::InheritedMemberFile => "inherited-member-file",
             Self::RestoredBy => "restored-by",
             Self::Uptime => "uptime",
             Self::Recovery => "recovery",
@@ -80,6 +88,10 @@ impl Note {
 
     pub fn read(self, directory: &Path) -> Result<Option<String>, StoreError> {
         note(directory, self.file())
+    }
+
+    pub fn remove(self, directory: &Path) -> Result<(), StoreError> {
+        remove_note(directory, self.file())
     }
 
     /// Stores the text durably, unless the note has it already.

@@ -66,6 +66,24 @@ impl Fence {
         self.server.set_unchecked(false);
     }
 
+    /// Returns when the storage no longer promises standbys a lease. A standby that has relied on it made its claim before, so the
+    /// check afterwards finds that.
+    pub async fn give_up_lease(&self) {
+        self.server.set_unchecked(true);
+        self.server.update_fencing(|own| own.has_standby = true).await;
+        tracing::info!("`backup.lease` is off: this node accepts writes once it has told the backup storage");
+        let primary = self.server.directory.uuid().unwrap_or_default();
+        let claims = Claims { storage: &self.storage, primary: &primary };
+        loop {
+            match claims.announce_lease(false).await {
+                Ok(()) if self.check().await => return,
+                Ok(()) => {}
+                Err(error) => self.report(format!("cannot give up the lease: {error:#}")).await,
+            }
+            sleep(RETRY_DELAY).await;
+        }
+    }
+
     /// Checks at this interval, and after every outage. Never returns.
     pub async fn watch(self, interval: Duration) {
         loop {

@@ -30,5 +30,8 @@ setting::section! {
         /// Once the cluster has a standby, accept writes only for a minute after the storage has last said that none was promoted
         /// ([lease](standby.md#rule-out-two-writers)). A longer outage of the storage then stops the cluster.
         lease: bool = true;
+        /// Without `storage`: start although standbys still rely on the [lease](standby.md#give-up-the-lease). Stop all standbys
+        /// first, because their promotion would leave two writers.
+        break_lease: bool = false;
     }
 }

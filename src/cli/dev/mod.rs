@@ -190,6 +190,7 @@ pub(super) async fn run(args: Args) -> anyhow::Result<()> {
     config.chaos_hide_replicas = args.hide_replicas;
     config.data_shards = args.shards.unwrap_or(config.data_shards);
     config.raft.round_trip = config.chaos_round_trip;
+    config.backup.break_lease = args.backup.is_none();
     if let Some(storage) = args.backup {
         (config.backup.storage, config.backup.log_every) = (Some(storage), Duration::from_secs(1));
     }

@@ -2,6 +2,7 @@
 //! the backup storage are in `src/backup`, behind [`Failover`].
 
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use everstep_base::boxed;
@@ -32,6 +33,8 @@ pub(crate) const UNFINISHED_PROMOTION: &str = "the promotion of this standby is 
 #[derive(Default)]
 pub(crate) struct FailoverState {
     fencing: FencingStatus,
+    /// Whether the data directory has [`Note::Lease`].
+    has_promised_lease: bool,
     /// Why this node cannot follow the primary of its standby cluster. Empty if it can, or if that is not its job.
     standby_error: String,
     /// When this node, as a standby's leader, last had applied all that it found in the storage.
@@ -45,13 +48,21 @@ impl FailoverState {
         let primary_has_lease = Note::PrimaryHasLease.read(directory)?.is_some_and(|text| text == "true");
         Ok(Self {
             fencing: FencingStatus { primary_has_lease, has_standby, has_claimed, rival, ..Default::default() },
+            has_promised_lease: has_standby && Note::Lease.read(directory)?.is_some(),
             ..Self::default()
         })
     }
+
+    pub(crate) fn needs_lease(&self, wants_lease: bool) -> bool {
+        self.has_promised_lease || (wants_lease && self.fencing.has_standby)
+    }
 }
 
+/// Returns false during a recovery, which leaves the standbys behind unless it is canceled.
 pub(crate) fn remembers_standby(directory: &Path) -> Result<bool, StoreError> {
-    Ok(Note::Standby.read(directory)?.is_some_and(|text| text == "true"))
+    let has_standby =
+        Note::Standby.read(directory)?.is_some_and(|text| text == "true") || Note::Lease.read(directory)?.is_some();
+    Ok(has_standby && Note::Recovery.read(directory)?.is_none_or(|plan| plan.is_empty()))
 }
 
 #[tonic::async_trait]
@@ -212,11 +223,44 @@ impl Server {
                 tracing::warn!(%error, ?note, "cannot store what the backup storage has said");
             }
         }
-        // Standbys rely on the lease, so it begins only once it outlasts a restart.
-        let is_due = after.has_standby && after.wants_lease && after.lease_left.is_none();
-        if is_due && self.write_note(Note::Standby, true.to_string()).await.is_ok() {
-            self.directory.require_lease();
+        if after.has_standby && after.wants_lease {
+            // The next update tries again.
+            self.promise_lease().await.ok();
         }
+    }
+
+    /// Standbys rely on the lease, so it begins only once it outlasts a restart.
+    async fn promise_lease(&self) -> Result<(), StoreError> {
+        if !self.failover.lock().has_promised_lease {
+            self.write_note(Note::Lease, String::new()).await?;
+            self.failover.lock().has_promised_lease = true;
+            self.directory.require_lease(true);
+        }
+        Ok(())
+    }
+
+    /// Returns whether standbys may rely on a lease that this node's configuration does not keep. A new node has to learn
+    /// that from the others.
+    pub async fn neglects_lease(self: &Arc<Self>, is_new: bool) -> Result<bool, StoreError> {
+        if self.metadata.wants_lease {
+            return Ok(false);
+        }
+        let mut others = Vec::from_iter(self.fencing_of_others().into_iter().map(|(_, other)| other));
+        if is_new {
+            others.extend(self.status().await.nodes.into_iter().filter_map(|node| node.fencing));
+        }
+        if others.iter().any(|other| other.lease_left.is_some()) {
+            self.promise_lease().await?;
+        }
+        Ok(self.failover.lock().has_promised_lease)
+    }
+
+    /// Lets this node write without a lease, also after a restart.
+    pub fn forget_lease(&self) -> Result<(), StoreError> {
+        everstep_base::blocking::in_place(|| Note::Lease.remove(self.data_dir()))?;
+        self.failover.lock().has_promised_lease = false;
+        self.directory.require_lease(false);
+        Ok(())
     }
 }
 

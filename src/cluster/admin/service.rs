@@ -166,7 +166,7 @@ impl AdminService {
                 Err(error) if request.force && self.server.directory.lease_left().is_some() => {
                     return Err(refused(format!(
                         "{}. A standby could still be promoted under this seal. To go on without the storage, stop all \
-                         standbys, and restart the nodes without `backup.storage`",
+                         standbys, and restart the nodes without `backup.storage` and with `backup.break_lease = true`",
                         error.message()
                     )));
                 }

@@ -1,7 +1,7 @@
 //! Keeps a node from running alone beside the cluster that has grown from it.
 //!
-//! Its `member_file` does that, unless its whole machine was set up anew or set back. So the node also listens for a call from a
-//! member, and asks the nodes in `join`.
+//! Its `member_file` does that, unless it is a pod, or its whole machine was set up anew or set back. So the node also listens for a
+//! call from a member, and asks the nodes in `join`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use everstep_raft::Origin;
 use everstep_storage::identity::Note;
 use everstep_storage::StoreError;
 use futures::future::join_all;
-use proto::everstep::admin::v1::GreetResponse;
+use proto::everstep::admin::v1::{GreetRequest, GreetResponse};
 use proto::Message;
 use statemachine::op::op::Kind;
 use statemachine::op::Proposal;
@@ -22,7 +22,7 @@ use statemachine::tables;
 use tokio::time::sleep;
 
 use super::bootstrap::{Bootstrap, BootstrapError};
-use super::handshake;
+use super::handshake::{greet_with, Answer};
 use crate::{Server, SYSTEM_SHARD};
 
 /// Longer than the interval at which members try a node that is down.
@@ -50,7 +50,7 @@ pub(super) async fn look_for_members(server: &Server, plan: &Bootstrap) -> Resul
         }
     }
     // A full disk must not keep the node from starting.
-    server.write_note(Note::Join, plan.join.join(" ")).await.ok();
+    server.write_note(Note::Join, listed(plan).join(" ")).await.ok();
     Ok(())
 }
 
@@ -69,30 +69,62 @@ pub(super) async fn known_to_only_voter(server: &Server) -> Result<Option<BTreeS
     Ok(is_only_voter.then(|| others.chain([server.directory.this_node()]).collect()))
 }
 
-/// Returns another member that has called, or is named in `join`. Waits for the addresses that were added since the last start;
-/// the others may be of nodes that are gone.
+/// Returns the addresses in the configuration's `join`.
+fn listed(plan: &Bootstrap) -> &[String] {
+    if plan.pods.is_empty() {
+        &plan.join
+    } else {
+        &plan.pods
+    }
+}
+
+/// Returns the addresses whose answers a lone node waits for. For a pod, these are all pods. Elsewhere, and after a recovery, `join`
+/// may name nodes that are gone, so they are those that were added since the last start.
+fn awaited(server: &Server, plan: &Bootstrap) -> Result<Vec<String>, StoreError> {
+    let peers = &server.directory.peers;
+    let mut addresses = listed(plan).to_vec();
+    addresses.retain(|address| *address != server.metadata.node.peer_address);
+    if plan.pods.is_empty() || peers.identity().origin().founders.is_empty() {
+        let (before, of_members) = (Note::Join.read(&plan.data_dir)?, peers.addresses().all());
+        let is_new = |address: &String| before.as_ref().is_some_and(|all| all.split(' ').all(|old| old != address));
+        addresses.retain(|address| is_new(address) && !of_members.contains(address));
+    }
+    Ok(addresses)
+}
+
+/// Returns a member that this node has forgotten, or that has applied entries which this only voter lacks.
 async fn unknown_member(server: &Server, plan: &Bootstrap, known: &BTreeSet<u64>) -> Result<Option<u64>, StoreError> {
-    let (warnings, before) = (Throttle::new(WARNING_INTERVAL), Note::Join.read(&plan.data_dir)?);
-    let of_members = server.directory.peers.addresses().all();
-    let is_new = |address: &String| {
-        !of_members.contains(address) && before.as_ref().is_some_and(|all| all.split(' ').all(|old| old != address))
+    let (warnings, awaited) = (Throttle::new(WARNING_INTERVAL), awaited(server, plan)?);
+    let is_ours =
+        |its: &GreetResponse| Origin::parse(&its.origin).uuid.is_some_and(|uuid| Some(uuid) == server.directory.uuid());
+    let last = server.groups.log_store().shard(SYSTEM_SHARD)?.bounds().1.map_or(u64::MAX, |last| last.index);
+    let is_ahead = |its: &GreetResponse| {
+        its.hashes.get(&SYSTEM_SHARD).is_some_and(|applied| applied.entries.iter().any(|entry| entry.index > last))
     };
-    let is_ours = |its: &&GreetResponse| {
-        Origin::parse(&its.origin).uuid.is_some_and(|uuid| Some(uuid) == server.directory.uuid())
+    let member_in = |answer: &Answer| match answer {
+        Answer::Greeting(its) => {
+            Some(its.node_id).filter(|node| is_ours(its) && (!known.contains(node) || is_ahead(its)))
+        }
+        Answer::Unimplemented | Answer::Nobody | Answer::Silence => None,
+    };
+    let is_missing = |answer: &Answer| match answer {
+        Answer::Greeting(its) => its.opening && its.node_id != server.directory.this_node(),
+        Answer::Unimplemented => plan.pods.is_empty(),
+        Answer::Nobody | Answer::Silence => true,
     };
     loop {
-        let answers = join_all(plan.join.iter().map(|address| handshake::ask(address, server))).await;
-        let members = answers.iter().flatten().filter(is_ours).map(|its| its.node_id);
-        let member = members.chain(server.directory.peers.identity().early_caller()).find(|node| !known.contains(node));
-        let silent = plan.join.iter().zip(&answers).find(|(address, answer)| {
-            is_new(address) && answer.as_ref().is_none_or(|its| its.opening && !known.contains(&its.node_id))
-        });
+        let request = || GreetRequest { wants_hashes: true, ..Default::default() };
+        let answers = join_all(listed(plan).iter().map(|address| greet_with(address, server, request()))).await;
+        let caller = server.directory.peers.identity().early_caller().filter(|node| !known.contains(node));
+        let member = answers.iter().find_map(member_in).or(caller);
+        let silent =
+            listed(plan).iter().zip(&answers).find(|(address, answer)| awaited.contains(address) && is_missing(answer));
         let (None, Some((address, _))) = (member, silent) else { return Ok(member) };
         if warnings.admit("silent").is_some() {
             tracing::warn!(
                 address,
-                "`join` names a node that the data directory does not know, so it may be an older image; waiting for \
-                 its answer. If that node is no member, remove it from `join`"
+                "this node would run alone, but `join` names another, so the data directory may be an older image; waiting for \
+                 its answer. If that node is no member, remove it from `join` (with Helm, lower `nodes`), and restart this one"
             );
         }
         sleep(RETRY_DELAY).await;

@@ -52,6 +52,8 @@ pub struct Bootstrap {
     pub voters: BTreeSet<u64>,
     /// Peer addresses of an existing cluster to join.
     pub join: Vec<String>,
+    /// Peer addresses of all pods, if this node is one of them.
+    pub pods: Vec<String>,
     /// Namespaces to create if they are missing.
     pub namespaces: Vec<RegisterNamespaceRequest>,
     /// Custom search attributes to create in each of `namespaces`, as a map from name to `IndexedValueType`.
@@ -81,7 +83,7 @@ pub enum BootstrapError {
 /// Returns when this node has its replicas, every shard has a leader, and the first namespaces exist.
 #[boxed]
 pub async fn bootstrap(server: &Arc<Server>, plan: &Bootstrap) -> Result<(), BootstrapError> {
-    super::recover::finish(server, &other_addresses(server, plan)).await?;
+    super::recover::finish(server, &[other_addresses(server, plan), plan.pods.clone()].concat()).await?;
     let earlier = origin::load(server, plan).await?;
     super::superseded::refuse_if_given_up(&plan.data_dir, server.directory.uuid().as_deref())?;
     // These tasks call other nodes, which refuse a call without the origin. They cannot wait for the end of bootstrap,
@@ -475,6 +477,7 @@ mod tests {
             data_shards: 3,
             voters: voters.iter().copied().collect(),
             join: Vec::new(),
+            pods: Vec::new(),
             namespaces: Vec::new(),
             search_attributes: BTreeMap::new(),
         }

@@ -40,7 +40,7 @@ async fn first_answering<'p>(server: &Server, node: u64, addresses: &'p [String]
         match greet_address(address, server).await {
             // Nodes of version 0.1.0 do not send their id.
             Answer::Greeting(answer) if [node, 0].contains(&answer.node_id) => return Some(address),
-            Answer::Greeting(_) | Answer::Nobody => {}
+            Answer::Greeting(_) | Answer::Nobody | Answer::Unimplemented => {}
             Answer::Silence => return None,
         }
     }

@@ -71,6 +71,8 @@ pub(super) enum Answer {
     Greeting(Box<GreetResponse>),
     /// No node listens at the address.
     Nobody,
+    /// The server has no such call. A pod with an empty volume looks like this.
+    Unimplemented,
     /// The connection was accepted, but no response came. A node behind a network partition looks like this.
     Silence,
 }
@@ -79,7 +81,7 @@ async fn ask_again(address: &str, server: &Server) -> Option<GreetResponse> {
     for _ in 0..GREETINGS_MAX {
         match greet_address(address, server).await {
             Answer::Greeting(answer) => return Some(*answer),
-            Answer::Nobody => return None,
+            Answer::Nobody | Answer::Unimplemented => return None,
             Answer::Silence => {}
         }
     }
@@ -94,11 +96,16 @@ pub(super) fn answer_timeout(server: &Server) -> Duration {
 pub(super) async fn ask(address: &str, server: &Server) -> Option<GreetResponse> {
     match timeout(answer_timeout(server), greet_address(address, server)).await {
         Ok(Answer::Greeting(answer)) => Some(*answer),
-        Ok(Answer::Nobody | Answer::Silence) | Err(_) => None,
+        Ok(Answer::Nobody | Answer::Unimplemented | Answer::Silence) | Err(_) => None,
     }
 }
 
 pub(super) async fn greet_address(address: &str, server: &Server) -> Answer {
+    greet_with(address, server, GreetRequest::default()).await
+}
+
+/// Sends `request`, with this node's identity filled in.
+pub(super) async fn greet_with(address: &str, server: &Server, request: GreetRequest) -> Answer {
     let Ok(endpoint) = Endpoint::from_shared(format!("http://{address}")) else { return Answer::Nobody };
     let Ok(Ok(channel)) = timeout(answer_timeout(server), server.directory.peers.connector().connect(&endpoint)).await
     else {
@@ -110,11 +117,17 @@ pub(super) async fn greet_address(address: &str, server: &Server) -> Answer {
         incarnation: server.metadata.incarnation.clone(),
         started: server.metadata.started,
         origin: server.directory.peers.identity().origin().to_string(),
-        wants_hashes: false,
         uptime: Some(server.uptimes.own()),
+        ..request
     };
-    match timeout(answer_timeout(server), AdminClient::new(channel).greet(request)).await {
+    match timeout(
+        answer_timeout(server),
+        AdminClient::new(channel).max_decoding_message_size(usize::MAX).greet(request),
+    )
+    .await
+    {
         Ok(Ok(answer)) => Answer::Greeting(Box::new(answer.into_inner())),
+        Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => Answer::Unimplemented,
         Ok(Err(_)) => Answer::Nobody,
         Err(_) => Answer::Silence,
     }

@@ -21,7 +21,6 @@ use super::bootstrap::BootstrapError;
 use crate::Server;
 
 const RETRY_DELAY: Duration = Duration::from_secs(10);
-const INHERITED: &str = "inherited-member-file";
 const RECOVERED: &str = "This node was recovered from a cluster with other members.";
 
 /// Fails if the node has the file, and its data is gone or older. With `join` or `peers`, an empty directory asks the others.
@@ -49,12 +48,12 @@ pub(super) async fn check(server: &Server, path: &Path) -> Result<(), BootstrapE
 
 /// Returns whether the file is as a recovered or restored directory found it at its first start. Such a cluster has no founders.
 fn is_inherited(server: &Server, text: &str) -> Result<bool, StoreError> {
-    let (origin, path) = (server.directory.peers.identity().origin(), server.data_dir().join(INHERITED));
+    let origin = server.directory.peers.identity().origin();
     let Some(uuid) = origin.uuid.as_ref().filter(|_| origin.founders.is_empty()) else { return Ok(false) };
     let found = format!("{uuid}:{text}");
-    match identity::read_marker(&path)?.filter(|first| first.starts_with(uuid.as_str())) {
+    match Note::InheritedMemberFile.read(server.data_dir())?.filter(|first| first.starts_with(uuid.as_str())) {
         Some(first) => Ok(first == found),
-        None => identity::set_marker(&path, Some(&found)).map(|()| true),
+        None => Note::InheritedMemberFile.write(server.data_dir(), &found).map(|()| true),
     }
 }
 

@@ -141,13 +141,13 @@ impl Recovery {
 
     /// Recovers a single survivor, or stores the plan for the next start. Can be repeated after a crash.
     pub fn run(mut self, plan: RecoveryPlan) -> Result<(), BootstrapError> {
-        identity::Note::Standby.write(&self.data_dir, "false")?;
         if plan.survivors.len() > 1 {
             identity::Note::Recovery.write(&self.data_dir, &plan.encode())?;
         } else {
             identity::Note::Recovery.write(&self.data_dir, "")?;
             // Store the new UUID first, so that the lost nodes are ignored even if a later step crashes.
             record_cluster(&self.data_dir, &origin_of(&plan).to_string())?;
+            forget_old_cluster(&self.data_dir)?;
             self.replicas.retain(|shard, _| plan.kept.contains_key(shard));
             forget_lost_children(&plan, &self.data_dir, self.stopped.log_store())?;
             for &shard in plan.kept.keys() {
@@ -191,6 +191,7 @@ pub(super) async fn finish(server: &Server, addresses: &[String]) -> Result<(), 
     }
     tracing::warn!(uuid = plan.uuid, "all survivors agree: the recovery begins, and can no longer be canceled");
     blocking::in_place(|| record_cluster(server.data_dir(), &origin_of(&plan).to_string()))?;
+    blocking::in_place(|| forget_old_cluster(server.data_dir()))?;
     blocking::in_place(|| forget_lost_children(&plan, server.data_dir(), server.groups.log_store()))?;
     for (&shard, kept) in &plan.kept {
         if kept.node == this_node {
@@ -203,6 +204,13 @@ pub(super) async fn finish(server: &Server, addresses: &[String]) -> Result<(), 
     // With a store of the system shard, even an empty one, the node knows that it is a member.
     blocking::in_place(|| server.groups.directory(SYSTEM_SHARD).create())?;
     Ok(server.write_note(identity::Note::Recovery, String::new()).await?)
+}
+
+/// Keeps the recovered node from waiting for the old cluster's standbys and lost nodes.
+fn forget_old_cluster(data_dir: &Path) -> Result<(), StoreError> {
+    [identity::Note::Standby, identity::Note::Lease, identity::Note::Join]
+        .iter()
+        .try_for_each(|note| note.remove(data_dir))
 }
 
 /// Deletes the tombstones and empty replicas of shards that the recovered cluster lacks, because it has kept their parent. A later

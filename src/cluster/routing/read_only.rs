@@ -100,9 +100,9 @@ impl Directory {
         self.unchecked_from.read().is_some_and(|from| from <= Instant::now()) || self.has_lease_ended()
     }
 
-    /// Makes this node accept writes only while the cluster has a lease from its backup storage.
-    pub fn require_lease(&self) {
-        if !self.needs_lease.swap(true, Ordering::Relaxed) {
+    /// Sets whether this node accepts writes only while the cluster has a lease from its backup storage.
+    pub fn require_lease(&self, is_needed: bool) {
+        if self.needs_lease.swap(is_needed, Ordering::Relaxed) != is_needed {
             self.row_versions.cluster_changed();
         }
     }

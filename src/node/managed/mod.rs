@@ -111,7 +111,7 @@ async fn start(config: Config, options: &Options, readiness: &watch::Sender<Read
     tracing::info!(node = node_id, ?start, "the node has its id");
     readiness.send_replace(Readiness::Unready);
     let config = Config { node_id, ..config };
-    let configured = plan(&config);
+    let configured = Bootstrap { pods: config.join.clone(), ..plan(&config) };
     let plan = match start {
         Start::Create => Bootstrap { voters: BTreeSet::from([node_id]), join: Vec::new(), ..configured },
         Start::Join => configured,

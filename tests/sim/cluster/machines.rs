@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use everstep_base::config::Config;
+use everstep_node::managed;
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::LocalSet;
 use tokio::time::{advance, sleep, sleep_until, Instant};
@@ -173,10 +174,21 @@ fn start(config: Config) -> Process {
     world::note(format!("n{} starts", config.node_id));
     let process = boot(config.node_id);
     fs_err::create_dir_all(shared_memory(config.node_id)).expect("a folder can be created");
-    let member_file = Some(member_file(config.node_id));
-    let node = everstep_node::run(config, member_file, process.stop.clone());
+    let (member_file, stop) = (Some(member_file(config.node_id)), process.stop.clone());
     process.runtime.spawn(async {
-        let why = node.await.err().map(|error| format!("{error:#}"));
+        let is_pod = config.join.contains(&config.advertised_peer_address());
+        let ended = if is_pod {
+            let options = managed::Options {
+                file: PathBuf::new(),
+                probe: None,
+                probe_metrics: false,
+                quorum_wait: Duration::ZERO,
+            };
+            managed::run(config, options, stop).await
+        } else {
+            everstep_node::run(config, member_file, stop).await
+        };
+        let why = ended.err().map(|error| format!("{error:#}"));
         world::with(|world| world.end_process(why));
     });
     process

@@ -20,6 +20,7 @@ pub fn address(node: u64, port: u16) -> String {
 pub struct Site {
     pub nodes: Vec<u64>,
     founders: RangeInclusive<u64>,
+    are_pods: bool,
     settings: String,
 }
 
@@ -39,7 +40,7 @@ impl Site {
             settings += &format!("storage = '{}'\nlog_every = '{every}s'\n", bucket::LOCATION);
         }
         world::note(format!("nodes {founders:?}: {}", settings.replace('\n', "; ")));
-        Self { nodes: founders.clone().collect(), founders, settings }
+        Self { nodes: founders.clone().collect(), founders, are_pods: false, settings }
     }
 
     /// Sets `backup.lease` for a cluster that has a backup.
@@ -77,6 +78,15 @@ impl Site {
         self
     }
 
+    /// Starts the nodes as the Helm chart does, with `--managed` and `everstep init`.
+    pub async fn install_as_pods(&mut self) {
+        self.are_pods = true;
+        self.forget_founders();
+        self.start_all().await;
+        let (first, limit) = (self.config(self.nodes[0]), Duration::from_secs(60));
+        everstep_node::managed::init(&first, Default::default(), limit, |_| {}).await.expect("all pods are empty");
+    }
+
     /// Replaces `peers` by `join` on all nodes.
     pub fn forget_founders(&mut self) {
         self.founders = 0..=0;
@@ -92,7 +102,8 @@ impl Site {
             let founders = self.founders.clone().map(|id| format!("{{ id = {id}, address = '{}' }}, ", peer(id)));
             format!("peers = [{}]", String::from_iter(founders))
         } else {
-            format!("join = {:?}", Vec::from_iter(self.nodes.iter().copied().filter(|other| *other != node).map(peer)))
+            let listed = self.nodes.iter().copied().filter(|other| self.are_pods || *other != node);
+            format!("join = {:?}", Vec::from_iter(listed.map(peer)))
         };
         let text = format!(
             "node_id = {node}\ndata_dir = {:?}\nlocation = 'eu.z{}'\n{others}\nlisten = {{ api = '{}', peer = '{}' }}\n{}",

@@ -62,6 +62,7 @@ fn killed_processes_leave_no_entries_in_doubt() {
 fn an_emptied_first_node_founds_no_second_cluster() {
     passes(&["46"], "replacements");
     passes(&["66"], "refused starts");
+    passes(&["76"], "refused starts");
 }
 
 #[test]
@@ -77,6 +78,7 @@ fn nodes_that_a_recovery_gives_up_do_not_write() {
 #[test]
 fn one_cluster_writes_after_a_failover() {
     passes(&["8"], "signals");
+    passes(&["48"], "refused starts");
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use everstep_backup::{claim_for_recovery, RestoreOptions, Storage};
+use everstep_base::config::Config;
 use everstep_base::tls::Connector;
 use everstep_cluster::lifecycle::Neighbours;
 use everstep_cluster::{failover, problems, Recovery};
@@ -49,6 +50,49 @@ pub async fn run() {
         Some(until) => checks::nothing_is_lost(&standby, &load, until).await,
         None => checks::safety(&standby, &load).await,
     }
+}
+
+/// The primary cannot reach the bucket, and its operator restarts it with settings that have no lease.
+pub async fn lease_switched_off() {
+    let (primary, standby) = (Site::new(1..=3, Some(1)), Site::new(101..=101, None));
+    let restart = async |node: u64, change: fn(&mut Config)| {
+        let mut config = primary.config(node);
+        change(&mut config);
+        machines::order(node, Order::Kill).await;
+        machines::order(node, Order::Start(config.into())).await;
+        seconds(7).await;
+    };
+    bring_up(&primary).await;
+    restore(&standby, true).await;
+    seconds(20).await;
+    faults::inject([1, 2, 3, 4].map(|node| Fault::Bucket(node, BucketFault::Refuses))).await;
+    // Node 4 is new.
+    for node in [1, 4] {
+        restart(node, |config| config.backup.storage = None).await;
+        let why = machines::exit_of(node);
+        require(why.as_ref().is_some_and(|why| why.contains("break_lease")), "safety", || {
+            format!("n{node} says {why:?}")
+        });
+        world::count("refused starts");
+        restart(node, |config| config.backup.lease = false).await;
+    }
+    for node in [2, 3] {
+        restart(node, |config| config.backup.lease = false).await;
+    }
+    require(!writes(&primary).await, "safety", || "the primary writes without the lease that it has promised".into());
+    let is_promoted = percent(50);
+    if is_promoted {
+        let request = PromoteStandbyRequest { force: true, requires_fence: true, ..Default::default() };
+        within(600, admin(101).promote_standby(request)).await.expect("the lease ends");
+        world::count("promotions");
+    }
+    faults::heal();
+    bring_up(&primary).await;
+    seconds(5).await;
+    restart(1, |config| config.backup.storage = None).await;
+    checks::no_node_has_exited(&primary);
+    let writers = [writes(&primary).await, writes(&standby).await];
+    require(writers == [!is_promoted, is_promoted], "safety", || format!("{writers:?} write"));
 }
 
 pub fn storage() -> Storage {

@@ -210,8 +210,11 @@ pub async fn with_a_standby() {
     checks::nothing_is_lost(&standby, &load, until.unwrap_or(Duration::MAX)).await;
 }
 
-pub async fn recovered_from_several_nodes() {
+pub async fn recovered_from_several_nodes(are_pods: bool) {
     let mut site = Site::new(1..=pick(&[5, 6]), None);
+    if are_pods {
+        site.install_as_pods().await;
+    }
     bring_up(&site).await;
     let load = Load::start(&site.nodes, 300);
     begin_splits(&site).await;

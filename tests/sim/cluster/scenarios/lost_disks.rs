@@ -136,19 +136,53 @@ pub async fn first_machine_set_back(has_shrunk: bool) {
             faults::inject([2, 3].map(Fault::Paused)).await;
         }
         machines::order(1, machines::Order::Start(site.config(1).into())).await;
-        let end = world::now() + Duration::from_secs(15);
-        while world::now() < end {
-            let started = load::start_order(client(1), "alone", "nobody").await;
-            require(started.is_err(), "safety", || "the old image accepts writes".into());
-            sleep(Duration::from_millis(100)).await;
-        }
-        faults::heal();
-        seconds(5).await;
-        require(exit_of(1).is_some_and(|why| why.contains("an image")), "safety", || {
-            format!("n1 says {:?}", exit_of(1))
-        });
-        world::count("refused starts");
+        first_node_refuses_its_image().await;
     }
+}
+
+/// The volume of the pod from which a cluster has grown returns to the time when it was the only voter, while the other
+/// pods are silent.
+pub async fn first_volume_set_back(has_learner: bool) {
+    let (mut site, image) = (Site::new(1..=1, None), data_dir(1).with_extension("image"));
+    site.install_as_pods().await;
+    bring_up(&site).await;
+    machines::copy_at_rest(&data_dir(1), &image);
+    // New pods, which are empty, must not keep the first one from starting.
+    faults::inject([Fault::PoweredOff(1)]).await;
+    faults::heal();
+    site.nodes.push(2);
+    if has_learner {
+        site.start_all().await;
+        while !operator::status(1).await.is_ok_and(|status| status.nodes.len() == 2) {
+            sleep(Duration::from_millis(10)).await;
+        }
+        machines::copy_at_rest(&data_dir(1), &image);
+        seconds(20).await;
+    } else {
+        site.nodes.push(3);
+        growth::come_to_rest(&site).await;
+    }
+    faults::inject([Fault::PoweredOff(1)]).await;
+    faults::heal();
+    seconds(10).await;
+    faults::inject([2, 3].map(Fault::Paused)).await;
+    machines::copy(&image, &data_dir(1));
+    site.start(1).await;
+    first_node_refuses_its_image().await;
+}
+
+/// Checks that node 1 accepts no write during the faults, and has stopped soon after them.
+async fn first_node_refuses_its_image() {
+    let end = world::now() + Duration::from_secs(15);
+    while world::now() < end {
+        let started = load::start_order(client(1), "alone", "nobody").await;
+        require(started.is_err(), "safety", || "the old image accepts writes".into());
+        sleep(Duration::from_millis(100)).await;
+    }
+    faults::heal();
+    seconds(5).await;
+    require(exit_of(1).is_some_and(|why| why.contains("an image")), "safety", || format!("n1 says {:?}", exit_of(1)));
+    world::count("refused starts");
 }
 
 /// The node from which a cluster has grown is recovered alone. Its member file must not keep it from restarting.

@@ -57,7 +57,7 @@ pub async fn of_seed(seed: u64) {
             3 => growth::under_faults(&[4, 25, 60]).await,
             4 => growth::restored_within_a_split().await,
             5 | 6 => growth::with_a_standby().await,
-            7 => growth::recovered_from_several_nodes().await,
+            7 => growth::recovered_from_several_nodes(seed % 20 == 7).await,
             8 => growth::stale_voter_meets_a_new_replica().await,
             _ => growth::founder_without_its_shards().await,
         };
@@ -75,12 +75,14 @@ pub async fn of_seed(seed: u64) {
         6 if seed % 50 == 46 => lost_disks::emptied_first_node().await,
         6 if seed % 100 == 56 => lost_disks::recovered_first_node().await,
         6 if seed % 100 == 66 => lost_disks::first_machine_set_back(seed % 200 == 66).await,
+        6 if seed % 100 == 76 => lost_disks::first_volume_set_back(seed % 200 == 176).await,
         6 => lost_disks::emptied().await,
         7 if seed % 50 == 47 => lost_disks::last_write_set_back().await,
         7 if seed % 100 == 37 => lost_disks::last_write_forgotten(Fault::PoweredOff).await,
         7 if seed % 100 == 87 => lost_disks::last_write_forgotten(Fault::Killed).await,
         7 if seed % 100 == 77 => lost_disks::killed_with_whole_disks().await,
         7 => lost_disks::set_back().await,
+        8 if seed % 100 == 48 => failover::lease_switched_off().await,
         9 if seed % 50 == 49 => failover::recovered_beside_a_majority().await,
         _ => failover::run().await,
     }
