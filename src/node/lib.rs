@@ -437,7 +437,7 @@ impl Backend {
         let fence = storages.own.map(|storage| backup::Fence { storage, server: self.server.clone() });
         if self.server.neglects_lease(is_new).await? {
             match &fence {
-                Some(fence) => fence.give_up_lease().await,
+                Some(fence) => { fence.give_up_lease().await; self.server.forget_lease()?; }
                 None => anyhow::ensure!(
                     config.backup.break_lease,
                     "backup.storage is missing, but standbys rely on this cluster's lease there. To give it up, first restart all \
@@ -445,7 +445,7 @@ impl Backend {
                      sure that none was promoted, and set `backup.break_lease = true`"
                 ),
             }
-            self.server.forget_lease()?;
+            self.server.directory.require_lease(false);
             tracing::warn!(is_storage_told = fence.is_some(), "this node now accepts writes without a lease");
         }
         let Some(fence) = fence else { return Ok(()) };
@@ -513,6 +513,7 @@ fn plan(config: &Config) -> Bootstrap {
         voters,
         join: config.join.clone(),
         pods: Vec::new(),
+        run_alone: false,
         namespaces: namespaces.collect(),
         search_attributes: attributes
             .iter()

@@ -193,7 +193,7 @@ impl Fence {
         ensure!(
             has_standby || !had_standby,
             "{}/{} is missing, although this cluster had a standby: is the storage mounted? If no standby was promoted, \
-             create that object with any content, and then all standbys again",
+             delete all standbys, then create that object with any content, and new standbys",
             self.storage,
             claims.probe());
         directory.extend_lease(lease_end);

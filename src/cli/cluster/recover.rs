@@ -33,7 +33,8 @@ pub(super) struct Recover {
     /// from nodes that are only cut off, so it asks about them, and --yes does not answer that.
     #[arg(long, value_name = "IDS", value_delimiter = ',', conflicts_with = "survey")]
     fenced: Vec<u64>,
-    /// Recover a cluster with a standby although the backup storage cannot say whether that was promoted.
+    /// Recover a cluster with a standby although the backup storage cannot say whether that was promoted. Delete all standbys
+    /// first: they do not learn of the recovery.
     #[arg(long)]
     ignore_storage: bool,
     #[command(flatten)]
@@ -65,6 +66,11 @@ impl Recover {
             "node {node} is the only node of its cluster and needs no recovery: start it"
         );
         ensure!(!plan.lost.is_empty(), "all nodes have survived, and need no recovery: start them");
+        ensure!(
+            config.backup.storage.is_some() || self.ignore_storage || !recovery.has_standby()?,
+            "the cluster has had a standby, which can be promoted beside it unless `backup.storage` records the recovery. Put that \
+             setting back; or, for a drill or once all standbys are deleted, add --ignore-storage"
+        );
         let connector = Connector::new(Section::for_peers(&config.peer_tls)?.and_then(|section| section.caller));
         let silent = recovery.require_lost(&plan, &Neighbours::new(&config, connector)).await?;
         self.require_fenced(&plan.lost, &silent)?;
@@ -79,7 +85,7 @@ impl Recover {
             match backup::claim_for_recovery(storage, recovery.survey(), &plan.survivors, plan.seal_number).await {
                 Err(error) if error.is::<Succeeded>() => return Err(error),
                 Err(error) if recovery.has_standby()? && !self.ignore_storage => bail!(
-                    "cannot check whether the standby was promoted: {error:#}. Try again, or stop the standby and add --ignore-storage"),
+                    "cannot check whether the standby was promoted: {error:#}. Try again, or delete all standbys and add --ignore-storage"),
                 Err(error) => {
                     eprintln!("warning: cannot record the recovery in the backup storage: {error:#}");
                     self.confirm.ask("If a standby was or will be promoted, or the lost nodes run again, both clusters accept writes.\n")?;

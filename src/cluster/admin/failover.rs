@@ -255,11 +255,10 @@ impl Server {
         Ok(self.failover.lock().has_promised_lease)
     }
 
-    /// Lets this node write without a lease, also after a restart.
+    /// Records that no standby relies on this node's lease any more.
     pub fn forget_lease(&self) -> Result<(), StoreError> {
         everstep_base::blocking::in_place(|| Note::Lease.remove(self.data_dir()))?;
         self.failover.lock().has_promised_lease = false;
-        self.directory.require_lease(false);
         Ok(())
     }
 }

@@ -50,7 +50,7 @@ pub(super) async fn look_for_members(server: &Server, plan: &Bootstrap) -> Resul
         }
     }
     // A full disk must not keep the node from starting.
-    server.write_note(Note::Join, listed(plan).join(" ")).await.ok();
+    server.write_note(Note::Join, plan.join.join(" ")).await.ok();
     Ok(())
 }
 
@@ -78,13 +78,13 @@ fn listed(plan: &Bootstrap) -> &[String] {
     }
 }
 
-/// Returns the addresses whose answers a lone node waits for. For a pod, these are all pods. Elsewhere, and after a recovery, `join`
+/// Returns the addresses whose answers a lone node waits for. For a pod, these are all pods. Elsewhere `join`
 /// may name nodes that are gone, so they are those that were added since the last start.
 fn awaited(server: &Server, plan: &Bootstrap) -> Result<Vec<String>, StoreError> {
     let peers = &server.directory.peers;
     let mut addresses = listed(plan).to_vec();
-    addresses.retain(|address| *address != server.metadata.node.peer_address);
-    if plan.pods.is_empty() || peers.identity().origin().founders.is_empty() {
+    addresses.retain(|address| *address != server.metadata.node.peer_address && !plan.run_alone);
+    if plan.pods.is_empty() {
         let (before, of_members) = (Note::Join.read(&plan.data_dir)?, peers.addresses().all());
         let is_new = |address: &String| before.as_ref().is_some_and(|all| all.split(' ').all(|old| old != address));
         addresses.retain(|address| is_new(address) && !of_members.contains(address));
@@ -124,7 +124,7 @@ async fn unknown_member(server: &Server, plan: &Bootstrap, known: &BTreeSet<u64>
             tracing::warn!(
                 address,
                 "this node would run alone, but `join` names another, so the data directory may be an older image; waiting for \
-                 its answer. If that node is no member, remove it from `join` (with Helm, lower `nodes`), and restart this one"
+                 its answer. If that node is no member, remove it from `join` (in a pod, set EVERSTEP_RUN_ALONE=true), and restart this one"
             );
         }
         sleep(RETRY_DELAY).await;

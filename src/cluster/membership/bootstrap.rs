@@ -54,6 +54,8 @@ pub struct Bootstrap {
     pub join: Vec<String>,
     /// Peer addresses of all pods, if this node is one of them.
     pub pods: Vec<String>,
+    /// The operator says that no silent pod is a member.
+    pub run_alone: bool,
     /// Namespaces to create if they are missing.
     pub namespaces: Vec<RegisterNamespaceRequest>,
     /// Custom search attributes to create in each of `namespaces`, as a map from name to `IndexedValueType`.
@@ -478,6 +480,7 @@ mod tests {
             voters: voters.iter().copied().collect(),
             join: Vec::new(),
             pods: Vec::new(),
+            run_alone: false,
             namespaces: Vec::new(),
             search_attributes: BTreeMap::new(),
         }

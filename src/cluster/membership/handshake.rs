@@ -71,7 +71,7 @@ pub(super) enum Answer {
     Greeting(Box<GreetResponse>),
     /// No node listens at the address.
     Nobody,
-    /// The server has no such call. A pod with an empty volume looks like this.
+    /// The server has no such call. A pod that is empty or was removed looks like this.
     Unimplemented,
     /// The connection was accepted, but no response came. A node behind a network partition looks like this.
     Silence,

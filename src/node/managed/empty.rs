@@ -1,6 +1,7 @@
 //! A managed node with an empty data directory. It waits until it finds a cluster to join, or until `everstep init`
 //! asks it to create or restore a cluster.
 
+use std::future::Future;
 use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
@@ -30,18 +31,29 @@ const ERROR_LINES: usize = 5;
 /// Serves the `Lifecycle` service on the peer port until this node can join or create a cluster. Returns the node id to
 /// use, and how to start.
 pub(super) async fn wait_for_cluster(config: &Config, file: &Path) -> anyhow::Result<(u64, Start)> {
+    let ((phase, seen), (inits, requested)) = (watch::channel(Phase::Empty), mpsc::channel(1));
+    let find_place =
+        |neighbours| async move { EmptyNode { config, file, neighbours, phase }.find_place(requested).await };
+    serve_phase(config, seen, Some(inits), find_place).await?
+}
+
+/// Serves only the `Lifecycle` service on the peer port, until `work` is done.
+pub(super) async fn serve_phase<F: Future>(
+    config: &Config,
+    phase: watch::Receiver<Phase>,
+    inits: Option<mpsc::Sender<InitCall>>,
+    work: impl FnOnce(Neighbours) -> F,
+) -> anyhow::Result<F::Output> {
     let (mut certificates, tasks) = (Certificates::read(config)?, Tasks::new());
     certificates.keep_current(&tasks);
     let (stop, cut) = (CancellationToken::new(), CancellationToken::new());
     let listener = Listener::bind("listen.peer", config.listen.peer, CONNECTIONS_MAX).await?;
     let connections = listener.with_tls(certificates.peers.clone()).cut_by(cut.clone()).into_stream();
-    let ((phase, seen), (inits, requested)) = (watch::channel(Phase::Empty), mpsc::channel(1));
     let server =
-        tonic::transport::Server::builder().add_service(LifecycleService::server(seen, Some(inits), &config.data_dir));
+        tonic::transport::Server::builder().add_service(LifecycleService::server(phase, inits, &config.data_dir));
     let mut server = tokio::spawn(server.serve_with_incoming_shutdown(connections, stop.clone().cancelled_owned()));
 
-    let node = EmptyNode { config, file, neighbours: Neighbours::new(config, certificates.connector.clone()), phase };
-    let place = node.find_place(requested).await;
+    let done = work(Neighbours::new(config, certificates.connector.clone())).await;
 
     stop.cancel();
     if timeout(STOP_TIMEOUT, &mut server).await.is_err() {
@@ -51,7 +63,7 @@ pub(super) async fn wait_for_cluster(config: &Config, file: &Path) -> anyhow::Re
     }
     cut.cancel();
     tasks.shutdown(STOP_TIMEOUT).await;
-    place
+    Ok(done)
 }
 
 struct EmptyNode<'n> {

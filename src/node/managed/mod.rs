@@ -6,6 +6,7 @@ mod empty;
 mod probe;
 
 use std::collections::BTreeSet;
+use std::future::Future;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use std::time::Duration;
 use anyhow::{anyhow, ensure};
 use everstep_base::boxed;
 use everstep_base::config::Config;
-use everstep_cluster::lifecycle::{self, Neighbours};
+use everstep_cluster::lifecycle::{self, Neighbours, Phase};
 use everstep_cluster::tasks::Fatal;
 use everstep_cluster::Bootstrap;
 use everstep_raft::Origin;
@@ -24,8 +25,9 @@ use tokio_util::sync::CancellationToken;
 
 use self::probe::Readiness;
 use super::certificates::Certificates;
-use super::{name_removal, plan, Node};
+use super::{name_removal, plan, Node, Removed};
 
+#[derive(Default)]
 pub struct Options {
     /// The file from which the configuration was read.
     pub file: PathBuf,
@@ -35,6 +37,8 @@ pub struct Options {
     pub probe_metrics: bool,
     /// Maximum time to keep serving after a stop request while a shard needs this node for its quorum.
     pub quorum_wait: Duration,
+    /// Start as the only voter without the answers of the other pods.
+    pub run_alone: bool,
 }
 
 /// How a managed node enters its cluster at startup.
@@ -61,7 +65,7 @@ pub async fn run(config: Config, options: Options, stop: CancellationToken) -> a
     // while its data exists on only one volume.
     let voters_min = if identity::has_replicas(&config.data_dir)? { 0 } else { config.join.len().min(2) };
     let node = tokio::select! {
-        node = start(config.clone(), &options, &readiness) => node.map_err(name_removal)?,
+        node = start(config.clone(), &options, &readiness) => node?,
         () = stop.cancelled() => return Ok(()),
     };
     let neighbours = Neighbours::new(&config, node.backend.peers.connector().clone());
@@ -83,7 +87,7 @@ pub async fn run(config: Config, options: Options, stop: CancellationToken) -> a
             tracing::info!(
                 "this node stays idle; when it is started again, it deletes its data and joins with a new id"
             );
-            stop.cancelled().await;
+            tokio::join!(idle(&config, |_| stop.cancelled()), stop.cancelled());
             Ok(())
         }
         Some(why) => Err(anyhow!(why)),
@@ -111,13 +115,27 @@ async fn start(config: Config, options: &Options, readiness: &watch::Sender<Read
     tracing::info!(node = node_id, ?start, "the node has its id");
     readiness.send_replace(Readiness::Unready);
     let config = Config { node_id, ..config };
-    let configured = Bootstrap { pods: config.join.clone(), ..plan(&config) };
+    let configured = Bootstrap { pods: config.join.clone(), run_alone: options.run_alone, ..plan(&config) };
     let plan = match start {
         Start::Create => Bootstrap { voters: BTreeSet::from([node_id]), join: Vec::new(), ..configured },
         Start::Join => configured,
         Start::Resume => Bootstrap { join: Vec::new(), ..configured },
     };
-    Node::start_with(config, plan).await
+    let started = Node::start_with(config.clone(), plan).await.map_err(name_removal);
+    if started.as_ref().is_err_and(|error| error.is::<Removed>()) {
+        tracing::warn!(
+            "this node was removed, and waits for a member; when it is started again, it joins with a new id"
+        );
+        idle(&config, Neighbours::until_one_has_a_cluster).await;
+    }
+    started
+}
+
+/// Keeps a removed node's peer port open, because a pod that starts as the only voter waits for its answer.
+async fn idle<F: Future>(config: &Config, until: impl FnOnce(Neighbours) -> F) {
+    if let Err(error) = empty::serve_phase(config, watch::channel(Phase::Stopping).1, None, until).await {
+        tracing::warn!(%error, "cannot answer the other pods");
+    }
 }
 
 /// Returns the node id stored in the data directory, and how to start with it. Returns `None` if the directory is

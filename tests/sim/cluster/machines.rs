@@ -178,13 +178,7 @@ fn start(config: Config) -> Process {
     process.runtime.spawn(async {
         let is_pod = config.join.contains(&config.advertised_peer_address());
         let ended = if is_pod {
-            let options = managed::Options {
-                file: PathBuf::new(),
-                probe: None,
-                probe_metrics: false,
-                quorum_wait: Duration::ZERO,
-            };
-            managed::run(config, options, stop).await
+            managed::run(config, managed::Options::default(), stop).await
         } else {
             everstep_node::run(config, member_file, stop).await
         };

@@ -71,6 +71,11 @@ fn a_recovered_first_node_restarts() {
 }
 
 #[test]
+fn the_last_pod_starts_beside_removed_ones() {
+    passes(&["86"], "removals");
+}
+
+#[test]
 fn nodes_that_a_recovery_gives_up_do_not_write() {
     passes(&["49"], "recoveries");
 }

@@ -101,7 +101,9 @@ fn need(status: &ClusterStatusResponse, phases: &BTreeMap<String, Phase>) -> Nee
         return Need::Dispensable;
     }
     let all_stop = phases.values().all(|phase| matches!(phase, Phase::WaitingToStop | Phase::Stopping));
-    let is_small = status.nodes.len().max(phases.len() + 1) < NODES_MIN;
+    // The pod of a removed node reports `Stopping` too.
+    let staying = phases.values().filter(|phase| **phase != Phase::Stopping).count();
+    let is_small = status.nodes.len().max(staying + 1) < NODES_MIN;
     match needy.iter().find(|shard| shard.leader != 0) {
         Some(shard) if !all_stop && !is_small => Need::NeededBy(shard.shard),
         _ => Need::Futile,

@@ -88,6 +88,12 @@ impl Neighbours {
         Some(answer).filter(|answer| !answer.cluster_id.is_empty())
     }
 
+    pub async fn until_one_has_a_cluster(self) {
+        while self.greet_all(0).await.is_empty() {
+            tokio::time::sleep(ANSWER_TIMEOUT).await;
+        }
+    }
+
     /// Greets all nodes concurrently. Returns the address and response of each node that belongs to a cluster.
     pub(super) async fn greet_all(&self, node_id: u64) -> Vec<(&str, GreetResponse)> {
         let answers = join_all(self.addresses.iter().map(|address| self.greet(address, node_id))).await;

@@ -66,6 +66,9 @@ pub async fn lease_switched_off() {
     restore(&standby, true).await;
     seconds(20).await;
     faults::inject([1, 2, 3, 4].map(|node| Fault::Bucket(node, BucketFault::Refuses))).await;
+    // A broken lease stays promised, because the bucket was not told.
+    restart(1, |config| (config.backup.storage, config.backup.break_lease) = (None, true)).await;
+    checks::no_node_has_exited(&primary);
     // Node 4 is new.
     for node in [1, 4] {
         restart(node, |config| config.backup.storage = None).await;

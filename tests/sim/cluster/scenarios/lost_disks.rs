@@ -171,6 +171,25 @@ pub async fn first_volume_set_back(has_learner: bool) {
     first_node_refuses_its_image().await;
 }
 
+/// The last member must start beside pods whose nodes were removed, whether those idle or restart.
+pub async fn pods_restart_after_a_shrink() {
+    let mut site = Site::new(1..=3, None);
+    site.install_as_pods().await;
+    growth::come_to_rest(&site).await;
+    for node_id in [3, 2] {
+        let request = RemoveNodeRequest { node_id, ..Default::default() };
+        operator::within(20, operator::admin(1).remove_node(request)).await.expect("all nodes work");
+        world::count("removals");
+        seconds(10).await;
+    }
+    faults::inject([Fault::Killed(1), Fault::Terminated(2)]).await;
+    seconds(5).await;
+    faults::heal();
+    site.start_all().await;
+    seconds(15).await;
+    require(serving(&[1]).await == [1], "progress", || "the last member waits for removed pods".into());
+}
+
 /// Checks that node 1 accepts no write during the faults, and has stopped soon after them.
 async fn first_node_refuses_its_image() {
     let end = world::now() + Duration::from_secs(15);
