@@ -21,6 +21,9 @@ use super::rebuild::rebuild;
 use super::standby::claims::Claims;
 use super::{format_time, stored_clusters, Problem, Storage, StoredCluster};
 
+const UNTOLD: &str = "the standbys of this cluster cannot be told of the restore, so one could be promoted beside it. Restore with \
+                      write access to the storage; or, for a drill or once all standbys are deleted, add --ignore-standbys";
+
 /// What is to be restored, and how.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RestoreOptions<'o> {
@@ -32,6 +35,8 @@ pub struct RestoreOptions<'o> {
     pub frozen: bool,
     /// The cluster may add to the archive that its configuration names.
     pub continue_archive: bool,
+    /// Goes on although the original cluster's standbys cannot be told of the restore.
+    pub ignore_standbys: bool,
     /// Makes the restored cluster a standby, which goes on to follow the backup.
     pub standby: bool,
     /// Restores only the system shard. The configured nodes rebuild their shares of the others when they start.
@@ -81,6 +86,12 @@ pub async fn restore(storage: &Storage, options: RestoreOptions<'_>, config: &Co
 "a standby ({successor}) took this cluster's place, and has the later writes: restore its backup, or create a standby \
              from it. To run this older state beside it, name the moment with --to");
     }
+    let must_tell =
+        accepts_writes && !matches!(standbys, Ok((false, _))) && !simulation::omits(Safeguard::RestoreRecord);
+    if must_tell && !options.ignore_standbys && standbys.is_ok() {
+        // This fails before the download if the storage is read-only.
+        Claims { storage, primary: &cluster.uuid }.check_writable().await.context(UNTOLD)?;
+    }
     let directory = blocking::in_place(|| RestoringDirectory::create(&config.data_dir))?;
     let node = blocking::in_place(|| StoppedNode::open(&directory.path(), config.node_id, StorageConfig::default()))?;
     let layout = layout(storage, &cluster, moment, options, config)?;
@@ -95,8 +106,11 @@ pub async fn restore(storage: &Storage, options: RestoreOptions<'_>, config: &Co
         blocking::in_place(|| replica.finish())?;
     }
     let mut recorded = Ok(());
-    if accepts_writes && !matches!(standbys, Ok((false, _))) && !simulation::omits(Safeguard::RestoreRecord) {
-        recorded = Claims { storage, primary: &cluster.uuid }.record_restore(&uuid).await;
+    if must_tell {
+        recorded = match (Claims { storage, primary: &cluster.uuid }).record_restore(&uuid).await {
+            Err(error) if !options.ignore_standbys => return Err(error.context(UNTOLD)),
+            recorded => recorded,
+        };
     }
     let successor = standbys.map(|(_, successor)| successor);
     blocking::in_place(|| {

@@ -56,10 +56,10 @@ struct Kubernetes {
     /// Maximum time to keep serving after SIGTERM while a shard would lose its quorum without this node.
     #[arg(long, value_name = "TIME", default_value = "24h", value_parser = duration::parse_argument, requires = "managed")]
     quorum_wait: Duration,
-    /// With --managed: start as the only voter although other pods do not answer. Only if none of them is a member, as after
-    /// a recovery; otherwise an old snapshot of the volume would accept writes.
-    #[arg(long, env = "EVERSTEP_RUN_ALONE")]
-    run_alone: bool,
+    /// With --managed: names or peer addresses of pods that are no members and cannot answer, as after a recovery. No pod
+    /// waits for them, and they refuse to start.
+    #[arg(long, value_name = "PODS", value_delimiter = ',', env = "EVERSTEP_FENCED_PODS")]
+    fenced_pods: Vec<String>,
     /// Region of this node. With --zone, it is the default for `location` in the configuration.
     #[arg(long, value_name = "NAME", env = "EVERSTEP_REGION")]
     region: Option<String>,
@@ -108,10 +108,10 @@ pub(super) async fn run(args: Args) -> anyhow::Result<()> {
         stop::on_stdin_eof(move || stop.cancel());
     }
     let member_file = args.member_file.unwrap_or_else(|| file.with_extension("member"));
-    let Kubernetes { managed, probe, probe_metrics, quorum_wait, run_alone, .. } = args.kubernetes;
+    let Kubernetes { managed, probe, probe_metrics, quorum_wait, fenced_pods, .. } = args.kubernetes;
     match managed {
         true => {
-            managed::run(config, managed::Options { file, probe, probe_metrics, quorum_wait, run_alone }, stop).await
+            managed::run(config, managed::Options { file, probe, probe_metrics, quorum_wait, fenced_pods }, stop).await
         }
         false => node::run(config, Some(member_file), stop).await,
     }

@@ -309,6 +309,7 @@ impl Listeners {
             configured_nodes,
             names_no_member: others == 0 && config.join.is_empty(),
             wants_lease: config.backup.lease && config.backup.storage.is_some(),
+            breaks_lease: config.backup.break_lease && config.backup.storage.is_none(),
             node,
             placement,
         })
@@ -513,7 +514,6 @@ fn plan(config: &Config) -> Bootstrap {
         voters,
         join: config.join.clone(),
         pods: Vec::new(),
-        run_alone: false,
         namespaces: namespaces.collect(),
         search_attributes: attributes
             .iter()

@@ -107,6 +107,11 @@ impl Claims<'_> {
         Ok(())
     }
 
+    /// Fails if the storage is read-only. Only for a primary that has had a standby.
+    pub(crate) async fn check_writable(&self) -> anyhow::Result<()> {
+        self.storage.raw().write(&self.probe(), Claim::Unsealed.encode()).await
+    }
+
     /// Returns the claims of successors and recoveries, each with its path.
     async fn taken(&self) -> anyhow::Result<Vec<(String, Claim)>> {
         self.read_taken(self.storage.raw().list(&self.folder()).await?).await

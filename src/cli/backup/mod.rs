@@ -147,6 +147,10 @@ struct Restore {
     /// With `archive.storage`: the restored cluster takes the original's place, and goes on writing its archive.
     #[arg(long)]
     continue_archive: bool,
+    /// Restore although the storage is read-only, so that the original's standbys cannot be told. For a drill, or once they
+    /// are deleted.
+    #[arg(long, env = "EVERSTEP_IGNORE_STANDBYS")]
+    ignore_standbys: bool,
     /// Divide the data among all nodes in `peers`, for a cluster that one node cannot hold. Each node reads its share from the
     /// storage when it starts.
     #[arg(long)]
@@ -310,6 +314,7 @@ impl Restore {
             moment: self.to,
             frozen: self.frozen,
             continue_archive: self.continue_archive,
+            ignore_standbys: self.ignore_standbys,
             standby: false,
             spread: self.spread,
         };

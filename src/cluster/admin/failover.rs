@@ -255,6 +255,11 @@ impl Server {
         Ok(self.failover.lock().has_promised_lease)
     }
 
+    pub(crate) fn may_have_running_standby(&self) -> bool {
+        let own = self.fencing();
+        (own.has_standby || own.lease_left.is_some()) && !self.metadata.breaks_lease
+    }
+
     /// Records that no standby relies on this node's lease any more.
     pub fn forget_lease(&self) -> Result<(), StoreError> {
         everstep_base::blocking::in_place(|| Note::Lease.remove(self.data_dir()))?;

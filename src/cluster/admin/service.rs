@@ -163,7 +163,7 @@ impl AdminService {
         let (is_sealed, successor) = (number % 2 == 1, self.server.successor());
         if request.undo && is_sealed {
             match self.failover.withdraw_seal(number, request.force).await {
-                Err(error) if request.force && self.server.directory.lease_left().is_some() => {
+                Err(error) if request.force && self.server.may_have_running_standby() => {
                     return Err(refused(format!(
                         "{}. A standby could still be promoted under this seal. To go on without the storage, stop all \
                          standbys, and restart the nodes without `backup.storage` and with `backup.break_lease = true`",
@@ -185,8 +185,8 @@ impl AdminService {
             true if successor.is_some() => {
                 "a standby or a recovery has claimed its place; if that cluster serves, it runs the same workflows until you seal or stop it"
             }
-            true if request.force && has_backup => {
-                "a standby that was promoted runs the same workflows; promote no other before it has caught up"
+            true if request.force && (has_backup || self.server.fencing().has_standby) => {
+                "a standby that was promoted runs the same workflows; promote no other while its status shows this seal"
             }
             false if successor.is_some() => "its standby was promoted already, or it was recovered from other nodes",
             false if !has_backup => {

@@ -39,6 +39,8 @@ pub struct NodeMetadata {
     pub names_no_member: bool,
     /// `backup.lease`, which takes effect once the cluster has a standby.
     pub wants_lease: bool,
+    /// `backup.break_lease` without a storage: the operator has stopped all standbys.
+    pub breaks_lease: bool,
     pub node: state::Node,
     pub placement: everstep_base::config::Placement,
 }

@@ -83,7 +83,7 @@ fn listed(plan: &Bootstrap) -> &[String] {
 fn awaited(server: &Server, plan: &Bootstrap) -> Result<Vec<String>, StoreError> {
     let peers = &server.directory.peers;
     let mut addresses = listed(plan).to_vec();
-    addresses.retain(|address| *address != server.metadata.node.peer_address && !plan.run_alone);
+    addresses.retain(|address| *address != server.metadata.node.peer_address);
     if plan.pods.is_empty() {
         let (before, of_members) = (Note::Join.read(&plan.data_dir)?, peers.addresses().all());
         let is_new = |address: &String| before.as_ref().is_some_and(|all| all.split(' ').all(|old| old != address));
@@ -124,7 +124,7 @@ async fn unknown_member(server: &Server, plan: &Bootstrap, known: &BTreeSet<u64>
             tracing::warn!(
                 address,
                 "this node would run alone, but `join` names another, so the data directory may be an older image; waiting for \
-                 its answer. If that node is no member, remove it from `join` (in a pod, set EVERSTEP_RUN_ALONE=true), and restart this one"
+                 its answer. If that node is no member, remove it from `join` (name a pod in EVERSTEP_FENCED_PODS), and restart this one"
             );
         }
         sleep(RETRY_DELAY).await;

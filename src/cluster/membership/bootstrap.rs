@@ -27,7 +27,7 @@ use statemachine::split::layout;
 use statemachine::{op, state, tables, Format, Rule};
 use tokio::time::{sleep, timeout, Instant};
 
-use super::{alone, founding, member_file, origin, replicas, Admission};
+use super::{alone, founding, handshake, member_file, origin, replicas, Admission};
 use crate::admin::{access, time_zones};
 use crate::{health, RouteError, Server, Target, SYSTEM_SHARD};
 
@@ -52,10 +52,8 @@ pub struct Bootstrap {
     pub voters: BTreeSet<u64>,
     /// Peer addresses of an existing cluster to join.
     pub join: Vec<String>,
-    /// Peer addresses of all pods, if this node is one of them.
+    /// Peer addresses of all pods that are not fenced, if this node is one of them.
     pub pods: Vec<String>,
-    /// The operator says that no silent pod is a member.
-    pub run_alone: bool,
     /// Namespaces to create if they are missing.
     pub namespaces: Vec<RegisterNamespaceRequest>,
     /// Custom search attributes to create in each of `namespaces`, as a map from name to `IndexedValueType`.
@@ -171,6 +169,10 @@ async fn check_admission(
     let greet = || super::greet(server, &plan.cluster_id, &addresses);
     // Compare clocks before this node can lead a shard with data, because a leader's clock sets the shard's time.
     let (mut admission, ()) = tokio::join!(greet(), super::compare_clocks(server, &plan.join));
+    // After a crash, only the log may name the members, and a pod has no `peers`.
+    if let Some(why) = handshake::greet_and(server, &plan.cluster_id, &plan.pods, super::admission::given_up).await {
+        return Err(BootstrapError::Refused(why));
+    }
     alone::look_for_members(server, plan).await?;
     if is_new && plan.join.is_empty() {
         admission = founding::wait_until_recorded(server, plan, &addresses).await?;
@@ -480,7 +482,6 @@ mod tests {
             voters: voters.iter().copied().collect(),
             join: Vec::new(),
             pods: Vec::new(),
-            run_alone: false,
             namespaces: Vec::new(),
             search_attributes: BTreeMap::new(),
         }

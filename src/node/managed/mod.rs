@@ -37,8 +37,17 @@ pub struct Options {
     pub probe_metrics: bool,
     /// Maximum time to keep serving after a stop request while a shard needs this node for its quorum.
     pub quorum_wait: Duration,
-    /// Start as the only voter without the answers of the other pods.
-    pub run_alone: bool,
+    /// Names or peer addresses of pods that must not start, so that no other waits for them.
+    pub fenced_pods: Vec<String>,
+}
+
+impl Options {
+    fn is_fenced(&self, address: &str) -> bool {
+        self.fenced_pods
+            .iter()
+            .map(|pod| pod.trim())
+            .any(|pod| address == pod || address.split('.').next() == Some(pod))
+    }
 }
 
 /// How a managed node enters its cluster at startup.
@@ -57,6 +66,10 @@ enum Start {
 #[boxed]
 pub async fn run(config: Config, options: Options, stop: CancellationToken) -> anyhow::Result<()> {
     ensure!(config.join.contains(&config.advertised_peer_address()), "join: must list all nodes, this one included");
+    ensure!(
+        !options.is_fenced(&config.advertised_peer_address()),
+        "this pod is fenced: give it an empty volume, and remove it from EVERSTEP_FENCED_PODS"
+    );
     let (readiness, seen) = watch::channel(Readiness::NoMember);
     if let Some(address) = options.probe {
         probe::serve(address, seen, options.probe_metrics).await?;
@@ -115,7 +128,8 @@ async fn start(config: Config, options: &Options, readiness: &watch::Sender<Read
     tracing::info!(node = node_id, ?start, "the node has its id");
     readiness.send_replace(Readiness::Unready);
     let config = Config { node_id, ..config };
-    let configured = Bootstrap { pods: config.join.clone(), run_alone: options.run_alone, ..plan(&config) };
+    let pods = config.join.iter().filter(|address| !options.is_fenced(address)).cloned().collect();
+    let configured = Bootstrap { pods, ..plan(&config) };
     let plan = match start {
         Start::Create => Bootstrap { voters: BTreeSet::from([node_id]), join: Vec::new(), ..configured },
         Start::Join => configured,
@@ -185,5 +199,12 @@ mod tests {
         assert_eq!([start(1, "/1"), start(1, "a/1")], [Start::Create; 2]);
         assert_eq!([start(101, "a/1"), start(1, "a/1,2,3"), start(1, "restored/")], [Start::Resume; 3]);
         assert_eq!([start(1, ""), start(1, "/1,2,3")], [Start::Join; 2]);
+    }
+
+    #[test]
+    fn a_pod_is_fenced_by_its_whole_name_or_address() {
+        let options = Options { fenced_pods: vec!["orders-1".into(), " 10.0.0.2:7234".into()], ..Options::default() };
+        let addresses = ["orders-1.orders-peers:7234", "orders-10.orders-peers:7234", "10.0.0.2:7234"];
+        assert_eq!(addresses.map(|address| options.is_fenced(address)), [true, false, true]);
     }
 }

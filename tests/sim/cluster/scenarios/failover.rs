@@ -152,7 +152,7 @@ pub async fn planned(primary: &Site, standby: &Site) -> Option<Duration> {
     faults::inject([slow_bucket(primary), slow_bucket(standby), vec![faults::crash(primary.nodes[0])]].concat()).await;
     let seal = async || within(30, admin(primary.nodes[1]).seal_cluster(SealClusterRequest::default())).await;
     eventually(60, "progress", async || seal().await.map_err(|error| error.to_string())).await;
-    if status(primary.nodes[1]).await.is_ok_and(|it| it.nodes[1].fencing.iter().any(|its| its.lease_left.is_some())) {
+    if status(primary.nodes[1]).await.is_ok_and(|it| it.nodes[1].fencing.iter().any(|its| its.has_standby)) {
         faults::heal();
         faults::inject(primary.nodes.iter().map(|&node| Fault::Bucket(node, BucketFault::Refuses))).await;
         let undone =
@@ -292,6 +292,13 @@ async fn beside_a_restored_primary(primary: &Site, standby: &Site) {
     faults::inject(primary.nodes.iter().copied().map(faults::crash)).await;
     faults::heal();
     primary.nodes.iter().for_each(|&node| machines::remove(&machines::data_dir(node)));
+    faults::inject([Fault::Bucket(OUTSIDE, BucketFault::Full)]).await;
+    let untold = everstep_backup::restore(&storage(), RestoreOptions::default(), &primary.config(1)).await;
+    require(untold.is_err_and(|error| error.to_string().contains("--ignore-standbys")), "safety", || {
+        "the primary is restored, and its standby cannot know".into()
+    });
+    world::count("refused restores");
+    faults::heal();
     restore(primary, false).await;
     seconds(10).await;
     let is_reported = status(standby.nodes[0]).await.is_ok_and(|status| failover::standby_error(&status).is_some());
