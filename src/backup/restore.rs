@@ -86,13 +86,13 @@ pub async fn restore(storage: &Storage, options: RestoreOptions<'_>, config: &Co
 "a standby ({successor}) took this cluster's place, and has the later writes: restore its backup, or create a standby \
              from it. To run this older state beside it, name the moment with --to");
     }
+    let directory = blocking::in_place(|| RestoringDirectory::create(&config.data_dir))?;
     let must_tell =
         accepts_writes && !matches!(standbys, Ok((false, _))) && !simulation::omits(Safeguard::RestoreRecord);
     if must_tell && !options.ignore_standbys && standbys.is_ok() {
         // This fails before the download if the storage is read-only.
         Claims { storage, primary: &cluster.uuid }.check_writable().await.context(UNTOLD)?;
     }
-    let directory = blocking::in_place(|| RestoringDirectory::create(&config.data_dir))?;
     let node = blocking::in_place(|| StoppedNode::open(&directory.path(), config.node_id, StorageConfig::default()))?;
     let layout = layout(storage, &cluster, moment, options, config)?;
     for shard in cluster.shards_at(moment).into_iter().filter(|shard| *shard == 0 || !options.spread) {

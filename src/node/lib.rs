@@ -438,7 +438,7 @@ impl Backend {
         let fence = storages.own.map(|storage| backup::Fence { storage, server: self.server.clone() });
         if self.server.neglects_lease(is_new).await? {
             match &fence {
-                Some(fence) => { fence.give_up_lease().await; self.server.forget_lease()?; }
+                Some(fence) => fence.give_up_lease().await?,
                 None => anyhow::ensure!(
                     config.backup.break_lease,
                     "backup.storage is missing, but standbys rely on this cluster's lease there. To give it up, first restart all \

@@ -68,15 +68,15 @@ impl Fence {
 
     /// Returns when the storage no longer promises standbys a lease. A standby that has relied on it made its claim before, so the
     /// check afterwards finds that.
-    pub async fn give_up_lease(&self) {
+    pub async fn give_up_lease(&self) -> anyhow::Result<()> {
         self.server.set_unchecked(true);
         self.server.update_fencing(|own| own.has_standby = true).await;
         tracing::info!("`backup.lease` is off: this node accepts writes once it has told the backup storage");
-        let primary = self.server.directory.uuid().unwrap_or_default();
+        let primary = self.server.directory.uuid().context("the cluster has no UUID")?;
         let claims = Claims { storage: &self.storage, primary: &primary };
         loop {
             match claims.announce_lease(false).await {
-                Ok(()) if self.check().await => return,
+                Ok(()) if self.check().await => return Ok(self.server.forget_lease()?),
                 Ok(()) => {}
                 Err(error) => self.report(format!("cannot give up the lease: {error:#}")).await,
             }

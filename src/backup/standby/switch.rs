@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{ensure, Context};
 use everstep_cluster::{Failover, RouteError, Server};
 use proto::everstep::admin::v1::{PromoteStandbyRequest, PromoteStandbyResponse};
 use statemachine::access::RECOVERED;
@@ -42,6 +42,9 @@ impl Switch {
         }
         let (storage, primary) = self.own_backup()?;
         let claims = Claims { storage, primary: &primary };
+        if force && self.server.fencing().has_standby && self.server.successor().is_none() {
+            ensure!(claims.standbys().await?.has_standby, "{storage} is not the storage that the standbys follow");
+        }
         match force {
             true => claims.undo_by_force(number).await.map(|()| None),
             false => claims.undo(number).await,

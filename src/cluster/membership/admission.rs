@@ -161,6 +161,12 @@ pub(super) fn given_up(own: &ThisNode<'_>, answers: &[GreetResponse]) -> Option<
     rivals(own, answers).find_map(is_recovered_without)
 }
 
+/// Returns a node that is starting as a recovered or restored cluster, and so cannot say yet whether it has given up this one.
+pub(super) fn starting_rival(own: &ThisNode<'_>, answers: &[GreetResponse]) -> Option<u64> {
+    let mut starting = answers.iter().filter(|its| its.lacks_leader && !may_be_ours(own, its));
+    starting.find(|its| Origin::parse(&its.origin).founders.is_empty()).map(|its| its.node_id)
+}
+
 /// Returns a refusal if a former member goes on as a recovered cluster, which has no founders, and has given up this node.
 pub(super) fn is_recovered_without(rival: &GreetResponse) -> Option<String> {
     let is_recovered = Origin::parse(&rival.origin).founders.is_empty() && !rival.lacks_leader;

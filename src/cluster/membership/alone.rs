@@ -108,7 +108,10 @@ async fn unknown_member(server: &Server, plan: &Bootstrap, known: &BTreeSet<u64>
         Answer::Unimplemented | Answer::Nobody | Answer::Silence => None,
     };
     let is_missing = |answer: &Answer| match answer {
-        Answer::Greeting(its) => its.opening && its.node_id != server.directory.this_node(),
+        Answer::Greeting(its) => {
+            let may_be_ours = is_ours(its) || Origin::parse(&its.origin).uuid.is_none();
+            its.opening && may_be_ours && its.node_id != server.directory.this_node()
+        }
         Answer::Unimplemented => plan.pods.is_empty(),
         Answer::Nobody | Answer::Silence => true,
     };

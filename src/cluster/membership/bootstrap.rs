@@ -27,7 +27,7 @@ use statemachine::split::layout;
 use statemachine::{op, state, tables, Format, Rule};
 use tokio::time::{sleep, timeout, Instant};
 
-use super::{alone, founding, handshake, member_file, origin, replicas, Admission};
+use super::{alone, founding, member_file, origin, replicas, Admission};
 use crate::admin::{access, time_zones};
 use crate::{health, RouteError, Server, Target, SYSTEM_SHARD};
 
@@ -169,10 +169,7 @@ async fn check_admission(
     let greet = || super::greet(server, &plan.cluster_id, &addresses);
     // Compare clocks before this node can lead a shard with data, because a leader's clock sets the shard's time.
     let (mut admission, ()) = tokio::join!(greet(), super::compare_clocks(server, &plan.join));
-    // After a crash, only the log may name the members, and a pod has no `peers`.
-    if let Some(why) = handshake::greet_and(server, &plan.cluster_id, &plan.pods, super::admission::given_up).await {
-        return Err(BootstrapError::Refused(why));
-    }
+    super::superseded::ask_pods(server, plan).await?;
     alone::look_for_members(server, plan).await?;
     if is_new && plan.join.is_empty() {
         admission = founding::wait_until_recorded(server, plan, &addresses).await?;

@@ -120,12 +120,8 @@ pub(super) async fn greet_with(address: &str, server: &Server, request: GreetReq
         uptime: Some(server.uptimes.own()),
         ..request
     };
-    match timeout(
-        answer_timeout(server),
-        AdminClient::new(channel).max_decoding_message_size(usize::MAX).greet(request),
-    )
-    .await
-    {
+    let mut client = AdminClient::new(channel).max_decoding_message_size(usize::MAX);
+    match timeout(answer_timeout(server), client.greet(request)).await {
         Ok(Ok(answer)) => Answer::Greeting(Box::new(answer.into_inner())),
         Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => Answer::Unimplemented,
         Ok(Err(_)) => Answer::Nobody,

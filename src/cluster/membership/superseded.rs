@@ -6,9 +6,11 @@ use std::time::Duration;
 
 use everstep_base::quorum::is_majority;
 use everstep_base::{blocking, periodic};
-use everstep_storage::identity;
+use everstep_raft::Origin;
+use everstep_storage::{identity, StoreError};
 
-use super::bootstrap::BootstrapError;
+use super::bootstrap::{Bootstrap, BootstrapError};
+use super::{admission, alone, handshake};
 use crate::{ReadOnly, Server};
 
 const GREET_INTERVAL: Duration = Duration::from_secs(3);
@@ -20,6 +22,33 @@ pub(super) async fn record_given_up(server: &Server) {
     let (path, uuid) = (server.data_dir().join(GIVEN_UP), server.directory.uuid());
     if let Ok(Err(error)) = blocking::spawn(move || identity::set_marker(&path, uuid.as_deref())).await {
         tracing::warn!(%error, "cannot record that a recovery has given up this node");
+    }
+}
+
+/// Keeps a fenced pod's data from being started again, when the pod is no longer fenced.
+pub fn give_up(data_dir: &Path) -> Result<(), StoreError> {
+    let uuid = identity::recorded_cluster(data_dir)?.and_then(|origin| Origin::parse(&origin).uuid);
+    identity::set_marker(&data_dir.join(GIVEN_UP), uuid.as_deref())
+}
+
+/// Fails if another pod goes on as a recovered cluster. All pods start together after a recovery, so this waits for such a pod.
+pub(super) async fn ask_pods(server: &Server, plan: &Bootstrap) -> Result<(), BootstrapError> {
+    loop {
+        let asked = handshake::greet_and(server, &plan.cluster_id, &plan.pods, |own, answers| {
+            (admission::given_up(own, answers), admission::starting_rival(own, answers))
+        });
+        match asked.await {
+            (Some(why), _) => return Err(BootstrapError::Refused(why)),
+            // The recovered pod itself, which is the only voter, must not wait.
+            (None, Some(node)) if alone::known_to_only_voter(server).await?.is_none() => {
+                tracing::warn!(
+                    node,
+                    "waiting for a pod that starts as a recovered cluster; delete the claims of lost nodes"
+                );
+                tokio::time::sleep(GREET_INTERVAL).await;
+            }
+            (None, _) => return Ok(()),
+        }
     }
 }
 
@@ -44,7 +73,7 @@ pub(crate) async fn stop_if_superseded(server: Arc<Server>) {
         tracing::warn!("{}", read_only.explain());
     }
     loop {
-        if let Err(why) = super::alone::refuse_forgotten_cluster(&server).await {
+        if let Err(why) = alone::refuse_forgotten_cluster(&server).await {
             return server.tasks.fail(why.to_string());
         }
         if directory.read_only() == Some(ReadOnly::AwaitsNodes) || misses_peers(&server) {

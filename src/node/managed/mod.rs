@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{anyhow, ensure};
+use anyhow::{anyhow, bail, ensure};
 use everstep_base::boxed;
 use everstep_base::config::Config;
 use everstep_cluster::lifecycle::{self, Neighbours, Phase};
@@ -41,13 +41,18 @@ pub struct Options {
     pub fenced_pods: Vec<String>,
 }
 
-impl Options {
-    fn is_fenced(&self, address: &str) -> bool {
-        self.fenced_pods
-            .iter()
-            .map(|pod| pod.trim())
-            .any(|pod| address == pod || address.split('.').next() == Some(pod))
+/// Returns the addresses in `join` that are not those of the fenced pods.
+fn unfenced(join: &[String], fenced: &[String]) -> anyhow::Result<Vec<String>> {
+    let mut pods = join.to_vec();
+    for name in fenced.iter().map(|name| name.trim()).filter(|name| !name.is_empty()) {
+        let is_named = |address: &String| address == name || address.split('.').next() == Some(name);
+        ensure!(
+            join.iter().any(is_named),
+            "EVERSTEP_FENCED_PODS: `{name}` is not the name or address of a pod in `join`"
+        );
+        pods.retain(|address| !is_named(address));
     }
+    Ok(pods)
 }
 
 /// How a managed node enters its cluster at startup.
@@ -66,10 +71,6 @@ enum Start {
 #[boxed]
 pub async fn run(config: Config, options: Options, stop: CancellationToken) -> anyhow::Result<()> {
     ensure!(config.join.contains(&config.advertised_peer_address()), "join: must list all nodes, this one included");
-    ensure!(
-        !options.is_fenced(&config.advertised_peer_address()),
-        "this pod is fenced: give it an empty volume, and remove it from EVERSTEP_FENCED_PODS"
-    );
     let (readiness, seen) = watch::channel(Readiness::NoMember);
     if let Some(address) = options.probe {
         probe::serve(address, seen, options.probe_metrics).await?;
@@ -100,7 +101,8 @@ pub async fn run(config: Config, options: Options, stop: CancellationToken) -> a
             tracing::info!(
                 "this node stays idle; when it is started again, it deletes its data and joins with a new id"
             );
-            tokio::join!(idle(&config, |_| stop.cancelled()), stop.cancelled());
+            idle(&config, |_| stop.cancelled()).await;
+            stop.cancelled().await;
             Ok(())
         }
         Some(why) => Err(anyhow!(why)),
@@ -121,6 +123,11 @@ pub async fn init(
 }
 
 async fn start(config: Config, options: &Options, readiness: &watch::Sender<Readiness>) -> anyhow::Result<Node> {
+    let pods = unfenced(&config.join, &options.fenced_pods)?;
+    if !pods.contains(&config.advertised_peer_address()) {
+        lifecycle::give_up(&config.data_dir)?;
+        bail!("this pod is fenced: give it an empty volume, and remove it from EVERSTEP_FENCED_PODS");
+    }
     let (node_id, start) = match stored_place(&config).await? {
         Some(place) => place,
         None => empty::wait_for_cluster(&config, &options.file).await?,
@@ -128,7 +135,6 @@ async fn start(config: Config, options: &Options, readiness: &watch::Sender<Read
     tracing::info!(node = node_id, ?start, "the node has its id");
     readiness.send_replace(Readiness::Unready);
     let config = Config { node_id, ..config };
-    let pods = config.join.iter().filter(|address| !options.is_fenced(address)).cloned().collect();
     let configured = Bootstrap { pods, ..plan(&config) };
     let plan = match start {
         Start::Create => Bootstrap { voters: BTreeSet::from([node_id]), join: Vec::new(), ..configured },
@@ -203,8 +209,9 @@ mod tests {
 
     #[test]
     fn a_pod_is_fenced_by_its_whole_name_or_address() {
-        let options = Options { fenced_pods: vec!["orders-1".into(), " 10.0.0.2:7234".into()], ..Options::default() };
-        let addresses = ["orders-1.orders-peers:7234", "orders-10.orders-peers:7234", "10.0.0.2:7234"];
-        assert_eq!(addresses.map(|address| options.is_fenced(address)), [true, false, true]);
+        let join = ["orders-1.orders-peers:7234", "orders-10.orders-peers:7234", "10.0.0.2:7234"].map(String::from);
+        let left = unfenced(&join, &["orders-1".into(), " 10.0.0.2:7234".into()]).expect("both are pods");
+        assert_eq!(left, join[1..2]);
+        assert!(unfenced(&join, &["2".into()]).is_err());
     }
 }

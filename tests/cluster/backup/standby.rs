@@ -184,11 +184,14 @@ async fn a_primary_remembers_its_successor_until_it_is_unsealed_by_force() {
     mount(directory.path(), "share");
     let primary = Node::start(site(directory.path(), "primary")).await.expect("it starts");
     fill(&primary, &site(directory.path(), "standby"), true).await;
+    until(&primary, "it knows of the standby", |status| status.nodes[0].fencing.iter().any(|its| its.has_standby))
+        .await;
     expect(&primary, "cluster seal", true, "is sealed");
     primary.shutdown().await;
     mount(directory.path(), "empty");
     let primary = Node::start(site(directory.path(), "primary")).await.expect("it starts");
     expect(&primary, "cluster unseal", false, "lacks the record of this seal");
+    expect(&primary, "cluster unseal --force", false, "not the storage that the standbys follow");
     primary.shutdown().await;
 
     mount(directory.path(), "share");

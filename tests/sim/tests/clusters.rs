@@ -78,6 +78,7 @@ fn the_last_pod_starts_beside_removed_ones() {
 #[test]
 fn nodes_that_a_recovery_gives_up_do_not_write() {
     passes(&["49"], "recoveries");
+    passes(&["36"], "recoveries");
 }
 
 #[test]

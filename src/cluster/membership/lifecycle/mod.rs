@@ -24,3 +24,5 @@ pub use neighbours::Neighbours;
 pub use only_copy::refuse_only_copy;
 pub use proto::everstep::lifecycle::v1::Phase;
 pub use service::{InitCall, LifecycleService};
+
+pub use super::superseded::give_up;

@@ -190,6 +190,26 @@ pub async fn pods_restart_after_a_shrink() {
     require(serving(&[1]).await == [1], "progress", || "the last member waits for removed pods".into());
 }
 
+/// One pod is recovered, and the others, which are a majority, start with it on their old volumes.
+pub async fn old_pods_start_with_a_recovered_one() {
+    let mut site = Site::new(1..=3, None);
+    site.install_as_pods().await;
+    growth::come_to_rest(&site).await;
+    faults::inject([1, 2, 3].map(Fault::Killed)).await;
+    faults::heal();
+    let recovery = Recovery::open(&data_dir(1), 1, &site.config(1).cluster_id).expect("it is stopped");
+    recovery.plan(Vec::new()).and_then(|plan| recovery.run(plan)).expect("it has all shards");
+    world::count("recoveries");
+    for node in 1..=3 {
+        site.start(node).await;
+    }
+    for _ in 0..50 {
+        require(serving(&[2, 3]).await.is_empty(), "safety", || "pods that were given up serve".into());
+        sleep(Duration::from_millis(200)).await;
+    }
+    require(serving(&site.nodes).await == [1], "progress", || "the recovered pod does not serve".into());
+}
+
 /// Checks that node 1 accepts no write during the faults, and has stopped soon after them.
 async fn first_node_refuses_its_image() {
     let end = world::now() + Duration::from_secs(15);

@@ -77,6 +77,7 @@ pub async fn of_seed(seed: u64) {
         6 if seed % 100 == 66 => lost_disks::first_machine_set_back(seed % 200 == 66).await,
         6 if seed % 100 == 76 => lost_disks::first_volume_set_back(seed % 200 == 176).await,
         6 if seed % 100 == 86 => lost_disks::pods_restart_after_a_shrink().await,
+        6 if seed % 100 == 36 => lost_disks::old_pods_start_with_a_recovered_one().await,
         6 => lost_disks::emptied().await,
         7 if seed % 50 == 47 => lost_disks::last_write_set_back().await,
         7 if seed % 100 == 37 => lost_disks::last_write_forgotten(Fault::PoweredOff).await,
