@@ -170,14 +170,8 @@ impl Node {
         let api =
             tokio::spawn(served.unwrap_or_else(move |error| tasks.fail(format!("the API server ended: {error}"))));
 
-        let rebuilt = backup::rebuild_own_shards(backend.server.clone(), backup.source_keys.clone());
-        backend.tasks.spawn("shards from the backup", rebuilt);
-        let is_new = !backend.groups.has_data(SYSTEM_SHARD);
-        let start = bootstrap(&backend.server, &plan)
-            .err_into()
-            .and_then(|()| backend.back_up(&config, backup, certificates.connector.clone(), is_new));
         let started = tokio::select! {
-            started = start => started,
+            started = backend.start(&config, &plan, backup, certificates.connector.clone()) => started,
             why = backend.tasks.failed() => Err(anyhow!(why)),
         };
         if let Err(error) = started {
@@ -425,15 +419,19 @@ impl Backend {
         }
     }
 
-    /// Starts the background tasks that follow a primary's backup and keep this cluster's own up to date. If a standby was
-    /// promoted while this cluster was down, seals the cluster first, so that it acknowledges no write.
-    async fn back_up(
+    /// Starts the shards, and the background tasks that follow a primary's backup and keep this cluster's own up to date. If a
+    /// standby was promoted while this cluster was down, seals the cluster first, so that it acknowledges no write.
+    async fn start(
         &self,
         config: &Config,
+        plan: &Bootstrap,
         storages: Storages,
         connector: Connector,
-        is_new: bool,
     ) -> anyhow::Result<()> {
+        let rebuilt = backup::rebuild_own_shards(self.server.clone(), storages.source_keys.clone());
+        self.tasks.spawn("shards from the backup", rebuilt);
+        let is_new = !self.groups.has_data(SYSTEM_SHARD);
+        bootstrap(&self.server, plan).await?;
         self.tasks.spawn("standby", backup::follow(self.server.clone(), storages.source_keys));
         let fence = storages.own.map(|storage| backup::Fence { storage, server: self.server.clone() });
         if self.server.neglects_lease(is_new).await? {
