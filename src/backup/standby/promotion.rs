@@ -44,6 +44,22 @@ const SILENCE: Duration = Duration::from_secs(14);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
+/// A seal of the primary that a promotion claims.
+#[derive(Clone, Copy)]
+struct Seal {
+    number: u32,
+    /// How far the primary's backup went when the promotion began.
+    stored: i64,
+}
+
+impl Seal {
+    /// Returns whether the primary has shown this seal since the promotion began. An older sight proves nothing: the primary may
+    /// have been unsealed on another storage, or set back.
+    fn holds(self, server: &Server) -> bool {
+        server.standby().is_some_and(|row| row.reached > self.stored) && server.primary_seal() == Some(self.number)
+    }
+}
+
 pub(super) async fn promote(
     server: &Arc<Server>,
     request: PromoteStandbyRequest,
@@ -64,26 +80,26 @@ pub(super) async fn promote(
     if server.directory.read_only() == Some(ReadOnly::AwaitsNodes) {
         bail!(ReadOnly::AwaitsNodes.explain());
     }
-    let (mut claimed, mut has_lease_ended) = (None, false);
+    let (mut has_lease_ended, mut is_complete) = (false, false);
     if before.stage() == Stage::Following {
         let is_hasty = request.ignore_storage || simulation::omits(Safeguard::FullPromotion);
         let was_promised = server.fencing().primary_has_lease;
-        claimed = match force {
+        let claimed = match force {
             true => take_by_force(server, &before, is_hasty).await?,
             false => Some(claim_seal(server, &before).await?),
         };
-        if claimed.is_some() && force && !is_hasty {
-            has_lease_ended = outwait_primary(server, &before, claimed).await.context(
+        if let Some(seal) = claimed.filter(|_| force && !is_hasty) {
+            has_lease_ended = outwait_primary(server, &before, seal).await.context(
                 "this standby is not promoted, but the primary will seal itself if it finds the claim, so try again",
             )?;
             ensure!(
-                has_lease_ended || !was_promised || claimed == server.primary_seal(),
+                has_lease_ended || !was_promised || seal.holds(server),
                 "this standby is not promoted, because the primary has just given up its lease: stop it, and try again"
             );
         }
-        let is_stopped = has_lease_ended || claimed.is_some() && (!force || claimed == server.primary_seal());
+        is_complete = claimed.is_some_and(|seal| !force || seal.holds(server));
         ensure!(
-            is_stopped || !request.requires_fence,
+            has_lease_ended || is_complete || !request.requires_fence,
             "this standby is not promoted, because the primary has no lease and has not sealed itself, so it may still accept \
              writes: make sure that it is stopped, and add --fenced{}",
             claimed.map_or("", |_| ". It was told to seal itself, and will do so when it reaches the storage")
@@ -92,7 +108,6 @@ pub(super) async fn promote(
     }
     let row = row(server)?;
     let is_resynced = row.aim != row.reached;
-    let is_complete = claimed.is_some() && (!force || claimed == server.primary_seal());
     // A primary finds the claim in any format, but it needs a format with seals to act on it.
     let is_fenced = row.is_fenced && ShardRow::decode(&row.shard_row)?.format.has(Rule::Standby);
     open_shards(server, &row).await?;
@@ -104,21 +119,28 @@ fn row(server: &Server) -> anyhow::Result<Standby> {
     server.standby().context("this cluster is no standby")
 }
 
-/// Waits until every shard has replayed the primary's seal, and claims it. Returns the seal's number.
-async fn claim_seal(server: &Arc<Server>, before: &Standby) -> anyhow::Result<u32> {
+/// Waits until every shard has replayed the primary's seal, and claims it.
+async fn claim_seal(server: &Arc<Server>, before: &Standby) -> anyhow::Result<Seal> {
     let (backup, own) = (PrimaryBackup::open(before)?, own_claim(server)?);
     // Without this, the second standby of a lost primary would be told to seal it.
     if let Some(rival) = backup.claims().rival(Some(&own)).await? {
         bail!(rival);
     }
     // A standby that is behind the storage may have a seal that the primary has undone since.
-    catch_up(server, Progress::of_all(&read_progress(&backup.storage, &backup.primary).await?)).await?;
+    let stored = Progress::of_all(&read_progress(&backup.storage, &backup.primary).await?);
+    catch_up(server, stored).await?;
+    ensure!(
+        server.primary_seal().is_none() || catch_up(server, stored.saturating_add(1)).await.is_ok(),
+        "the primary was sealed at {}, but its backup has not gone on since, so it may have accepted writes again: start it or \
+         mend its backup, or use --force if it is lost",
+        format_time(stored)
+    );
     let deadline = Instant::now() + SEAL_TIMEOUT;
     loop {
-        if let Some(number) = server.primary_seal() {
-            if backup.claims().take(number, &own).await? {
+        if let Some(seal) = server.primary_seal().map(|number| Seal { number, stored }) {
+            if seal.holds(server) && backup.claims().take(seal.number, &own).await? {
                 note_claim(server).await;
-                return Ok(number);
+                return Ok(seal);
             }
         }
         ensure!(
@@ -131,9 +153,9 @@ async fn claim_seal(server: &Arc<Server>, before: &Standby) -> anyhow::Result<u3
     }
 }
 
-/// Claims the primary's next seal, and applies all that the storage has. Returns the seal's number, or `None` if the
+/// Claims the primary's next seal, and applies all that the storage has. Returns the seal, or `None` if the
 /// storage is gone or refuses the claim. Only a hasty promotion goes on beside a storage that is merely slow or silent.
-async fn take_by_force(server: &Arc<Server>, before: &Standby, is_hasty: bool) -> anyhow::Result<Option<u32>> {
+async fn take_by_force(server: &Arc<Server>, before: &Standby, is_hasty: bool) -> anyhow::Result<Option<Seal>> {
     let gives_up = Instant::now() + GONE_AFTER;
     let fenced = async {
         loop {
@@ -150,7 +172,7 @@ async fn take_by_force(server: &Arc<Server>, before: &Standby, is_hasty: bool) -
         false => fenced.await,
     };
     let claimed = match fenced {
-        Ok(number) => Some(number),
+        Ok(seal) => Some(seal),
         Err(error) if error.is::<Succeeded>() => return Err(error),
         Err(error) if error.is::<Inconclusive>() && !is_hasty => bail!(
             "{error:#}. The storage may have later writes, or name another standby that was promoted: try again, or add \
@@ -177,18 +199,18 @@ async fn take_by_force(server: &Arc<Server>, before: &Standby, is_hasty: bool) -
 
 /// Waits until a primary whose seal is claimed has sealed itself, or is silent. Fails if its backup goes on without a seal.
 /// Returns whether it had a lease, which has ended by then.
-async fn outwait_primary(server: &Arc<Server>, before: &Standby, claimed: Option<u32>) -> anyhow::Result<bool> {
+async fn outwait_primary(server: &Arc<Server>, before: &Standby, seal: Seal) -> anyhow::Result<bool> {
     let has_lease = PrimaryBackup::open(before)?.claims().standbys().await?.has_lease;
     tracing::info!(has_lease, "waiting until the primary has sealed itself, or is silent");
     // The margin is for writes that were under way, and for clocks that run at different speeds.
     let long = LEASE.mul_f64(1.1);
     for wait in [if has_lease { long } else { SILENCE }, long] {
         let (reached, end) = (row(server)?.reached, Instant::now() + wait);
-        while Instant::now() < end && server.primary_seal() != claimed {
+        while Instant::now() < end && !seal.holds(server) {
             sleep(CHECK_INTERVAL * 5).await;
         }
-        take_log(server, before, claimed).await?;
-        if server.primary_seal() == claimed || row(server)?.reached == reached {
+        take_log(server, before, Some(seal)).await?;
+        if seal.holds(server) || row(server)?.reached == reached {
             return Ok(has_lease);
         }
     }
@@ -198,18 +220,18 @@ async fn outwait_primary(server: &Arc<Server>, before: &Standby, claimed: Option
     )
 }
 
-/// Claims the primary's first seal that was not undone. Returns its number.
-async fn claim_by_force(server: &Server, row: &Standby) -> anyhow::Result<u32> {
+/// Claims the primary's first seal that was not undone.
+async fn claim_by_force(server: &Server, row: &Standby) -> anyhow::Result<Seal> {
     let (backup, own) = (PrimaryBackup::open(row)?, own_claim(server)?);
     // The error of a read tells a bucket that is gone from one that is overloaded. That of a listing does not.
-    read_progress(&backup.storage, &backup.primary).await?;
+    let stored = Progress::of_all(&read_progress(&backup.storage, &backup.primary).await?);
     let before = if row.stage() == Stage::Promoted { row.promoted } else { i64::MAX };
     if let Some(rival) = backup.claims().rival_before(Some(&own), before).await? {
         bail!(rival);
     }
     let number = backup.claims().take_next(ShardRow::decode(&row.shard_row)?.access.seal_number, &own).await?;
     note_claim(server).await;
-    Ok(number)
+    Ok(Seal { number, stored })
 }
 
 /// Makes the status show the promotion as unfinished until it is done.
@@ -226,13 +248,13 @@ async fn refuse_known_rival(server: &Arc<Server>) -> anyhow::Result<()> {
 }
 
 /// Waits until the shards have all of the primary's log that can be read.
-async fn take_log(server: &Arc<Server>, before: &Standby, claimed: Option<u32>) -> anyhow::Result<()> {
+async fn take_log(server: &Arc<Server>, before: &Standby, claimed: Option<Seal>) -> anyhow::Result<()> {
     for round in 0..ROUNDS_MAX {
         let until = match async { PrimaryBackup::open(before)?.copied_until(claimed.is_some()).await }.await {
             Err(error) if round == 0 && claimed.is_none() && !error.is::<Inconclusive>() => break,
             until => until?,
         };
-        if row(server)?.reached >= until || (claimed.is_some() && claimed == server.primary_seal()) {
+        if row(server)?.reached >= until || claimed.is_some_and(|seal| seal.holds(server)) {
             break;
         }
         catch_up(server, until).await?;

@@ -85,6 +85,7 @@ fn nodes_that_a_recovery_gives_up_do_not_write() {
 fn one_cluster_writes_after_a_failover() {
     passes(&["8"], "signals");
     passes(&["48"], "refused starts");
+    passes(&["58"], "promotions");
 }
 
 #[test]

@@ -98,6 +98,29 @@ pub async fn lease_switched_off() {
     require(writers == [!is_promoted, is_promoted], "safety", || format!("{writers:?} write"));
 }
 
+/// A sealed primary returns from an earlier image. Its standby has only seen the seal.
+pub async fn sealed_primary_set_back() {
+    let (primary, standby) = (Site::new(1..=1, Some(1)).with_one_shard(), Site::new(101..=101, None));
+    let image = machines::data_dir(1).with_extension("image");
+    bring_up(&primary).await;
+    restore(&standby, true).await;
+    seconds(5).await;
+    machines::copy_at_rest(&machines::data_dir(1), &image);
+    within(30, admin(1).seal_cluster(SealClusterRequest::default())).await.expect("all works");
+    seconds(5).await;
+    faults::inject([Fault::PoweredOff(1)]).await;
+    faults::heal();
+    machines::copy(&image, &machines::data_dir(1));
+    primary.start(1).await;
+    seconds(10).await;
+    require(promote(&standby, false).await.is_err(), "safety", || "promoted under an outdated seal".into());
+    let forced = promote(&standby, true).await;
+    require(forced.is_ok_and(|it| !it.is_complete), "truth", || {
+        "a forced promotion fails, or claims all writes".into()
+    });
+    require(!writes(&primary).await, "safety", || "both clusters write".into());
+}
+
 pub fn storage() -> Storage {
     let keys = everstep_backup::Keys::read(bucket::key_files()).expect("the file has a key");
     everstep_backup::open(bucket::LOCATION, keys).expect("it is simulated")

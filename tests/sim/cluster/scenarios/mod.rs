@@ -85,6 +85,7 @@ pub async fn of_seed(seed: u64) {
         7 if seed % 100 == 77 => lost_disks::killed_with_whole_disks().await,
         7 => lost_disks::set_back().await,
         8 if seed % 100 == 48 => failover::lease_switched_off().await,
+        8 if seed % 100 == 58 => failover::sealed_primary_set_back().await,
         9 if seed % 50 == 49 => failover::recovered_beside_a_majority().await,
         _ => failover::run().await,
     }
