@@ -23,6 +23,8 @@ use super::log_copy::WentBack;
 use super::{format_time, prune, Copies, Gap, Source, Storage};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Longest interval between the log copies of a cluster whose standby has claimed its place. A repeated promotion waits for one.
+const CLAIMED_INTERVAL: Duration = Duration::from_secs(5);
 /// Longest wait before a failed log copy is retried, and shortest wait before a failed snapshot copy is.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// Longest wait before a failed snapshot copy is retried. The backup failure alert needs a failure every ten minutes to
@@ -128,7 +130,8 @@ impl Archiver {
                 sleep(left.min(CHECK_INTERVAL)).await;
                 // A planned switch waits for the seal. A shard whose clock is behind needs further rounds to reach it.
                 let access = self.server.directory.access();
-                let is_switching = access.is_sealed() && self.server.successor().is_none();
+                let is_switching =
+                    access.is_sealed() && (self.server.successor().is_none() || begun.elapsed() >= CLAIMED_INTERVAL);
                 if self.server.has_much_log_to_copy() || is_switching || access.seal_number != seal_number {
                     break;
                 }

@@ -71,8 +71,6 @@ pub async fn restore(storage: &Storage, options: RestoreOptions<'_>, config: &Co
     if !cluster.can_restore(moment) {
         return Err(cannot_restore(&cluster, &format!(" to {}", format_time(moment)), &[]));
     }
-    let standbys =
-        Claims { storage, primary: &cluster.uuid }.standbys().await.map(|found| (found.has_standby, found.successor));
     let (uuid, accepts_writes) = (uuid::Uuid::new_v4().to_string(), !options.frozen && !options.standby);
     if let Some(archive) = config.archive.storage.as_ref().filter(|_| accepts_writes && !options.continue_archive) {
         bail!(
@@ -81,17 +79,15 @@ pub async fn restore(storage: &Storage, options: RestoreOptions<'_>, config: &Co
         );
     }
     let resumes = accepts_writes && options.moment.is_none() && config.backup.storage == Some(storage.to_string());
-    if let (true, Ok((_, Some(successor)))) = (resumes, &standbys) {
-        bail!(
-"a standby ({successor}) took this cluster's place, and has the later writes: restore its backup, or create a standby \
-             from it. To run this older state beside it, name the moment with --to");
-    }
+    let primary = cluster.uuid.clone();
+    let (claims, must_tell) =
+        (Claims { storage, primary: &primary }, accepts_writes && !simulation::omits(Safeguard::RestoreRecord));
+    // This look only spares the download.
+    let before = claims.standbys().await.ok();
+    refuse_successor(before.as_ref().and_then(|found| found.successor.as_ref()).filter(|_| resumes))?;
     let directory = blocking::in_place(|| RestoringDirectory::create(&config.data_dir))?;
-    let must_tell =
-        accepts_writes && !matches!(standbys, Ok((false, _))) && !simulation::omits(Safeguard::RestoreRecord);
-    if must_tell && !options.ignore_standbys && standbys.is_ok() {
-        // This fails before the download if the storage is read-only.
-        Claims { storage, primary: &cluster.uuid }.check_writable().await.context(UNTOLD)?;
+    if must_tell && !options.ignore_standbys && before.is_some_and(|found| found.has_standby) {
+        claims.check_writable().await.context(UNTOLD)?;
     }
     let node = blocking::in_place(|| StoppedNode::open(&directory.path(), config.node_id, StorageConfig::default()))?;
     let layout = layout(storage, &cluster, moment, options, config)?;
@@ -105,19 +101,29 @@ pub async fn restore(storage: &Storage, options: RestoreOptions<'_>, config: &Co
         }
         blocking::in_place(|| replica.finish())?;
     }
-    let mut recorded = Ok(());
-    if must_tell {
-        recorded = match (Claims { storage, primary: &cluster.uuid }).record_restore(&uuid).await {
-            Err(error) if !options.ignore_standbys => return Err(error.context(UNTOLD)),
-            recorded => recorded,
-        };
-    }
-    let successor = standbys.map(|(_, successor)| successor);
+    let (successor, recorded) = match claims.standbys().await {
+        Ok(found) if !found.has_standby || found.successor.is_some() => (Ok(found.successor), Ok(())),
+        found if !must_tell => (found.map(|_| None), Ok(())),
+        found => match claims.record_restore(&uuid).await {
+            Ok(successor) => (Ok(successor), Ok(())),
+            Err(error) if options.ignore_standbys => (found.map(|_| None), Err(error)),
+            Err(error) => return Err(error.context(UNTOLD)),
+        },
+    };
+    refuse_successor(successor.as_ref().ok().and_then(Option::as_ref).filter(|_| resumes))?;
     blocking::in_place(|| {
         node.close();
         directory.finish()
     })?;
     Ok(Restored { moment, cluster_id: cluster.cluster_id, uuid: cluster.uuid, damaged, successor, recorded })
+}
+
+fn refuse_successor(successor: Option<&String>) -> anyhow::Result<()> {
+    let Some(successor) = successor else { return Ok(()) };
+    bail!(
+        "a standby ({successor}) took this cluster's place, and has the later writes: restore its backup, or create a standby \
+         from it. To run this older state beside it, name the moment with --to"
+    )
 }
 
 /// Rebuilds a shard as of a moment, for a new cluster. Damaged objects move from `cluster` to `damaged`.

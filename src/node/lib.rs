@@ -351,7 +351,9 @@ impl Backend {
         let peers =
             Arc::new(peers.with_connector(connector).with_test_delays(config.chaos.then_some(config.chaos_round_trip)));
         let directory = Directory::new(peers.clone(), everstep_base::config::LiveConfig::new(config.clone()));
-        directory.set_unchecked(config.backup.storage.is_some());
+        if config.backup.storage.is_some() {
+            directory.set_unchecked(true);
+        }
         if config.chaos_hide_replicas {
             directory.hide_replicas();
         }
@@ -447,7 +449,10 @@ impl Backend {
             self.server.directory.require_lease(false);
             tracing::warn!(is_storage_told = fence.is_some(), "this node now accepts writes without a lease");
         }
-        let Some(fence) = fence else { return Ok(()) };
+        let Some(fence) = fence else {
+            self.server.directory.set_unchecked(false);
+            return Ok(());
+        };
         let storage = fence.storage.clone();
         fence.wait_until_checked().await;
         self.tasks.spawn("fence", fence.watch(config.backup.log_every));

@@ -208,6 +208,8 @@ rules! {
     Standby since V3;
     /// A data shard knows its slots and refuses the ops of others. A task queue's home follows the slot map.
     SlotRanges since V3;
+    /// A primary tells its standbys of its lease, because it can no longer be rolled back to a version that has none.
+    LeaseIsAnnounced since V4;
 
     // Large workflow tasks
     /// A workflow task's activities start after its last command, and only if they and their run are still open.

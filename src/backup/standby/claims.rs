@@ -5,7 +5,8 @@
 //! `recovered`. The primary watches all claims, and seals itself if a standby has one, or if it was recovered.
 //!
 //! A restore cannot make a claim, because it may be only a drill. It leaves an object `restores/<new UUID>`, which keeps
-//! standbys from being promoted unless the primary's backup goes on.
+//! standbys from being promoted unless the primary's backup goes on. A restore and a promotion each write before they look,
+//! so at least one of them sees the other.
 //!
 //! Claims are never encrypted, so a node with a wrong key, or with none, is fenced like any other.
 
@@ -137,15 +138,22 @@ impl Claims<'_> {
     /// Like `rival`, but counts only the restores `before` a time.
     pub(super) async fn rival_before(&self, own: Option<&Claim>, before: i64) -> anyhow::Result<Option<Succeeded>> {
         let (taken, restored) = tokio::try_join!(self.taken(), self.restored(before))?;
-        let has_claimed = taken.iter().any(|(_, claim)| Some(claim) == own);
+        // A recovery that one survivor has begun must be able to end.
+        let is_recovering = own.is_some_and(|own| *own == Claim::Recovered && taken.iter().any(|(_, it)| it == own));
         let rival = taken.into_iter().find(|(_, claim)| Some(claim) != own);
-        Ok(rival.map(|(path, claim)| self.error(&path, &claim)).or(restored.filter(|_| !has_claimed)))
+        Ok(rival.map(|(path, claim)| self.error(&path, &claim)).or(restored.filter(|_| !is_recovering)))
     }
 
-    /// Records that the primary's backup was restored as a cluster that accepts writes.
-    pub(crate) async fn record_restore(&self, uuid: &str) -> anyhow::Result<()> {
-        let time = everstep_base::clock::now().max(self.copied_until(self.primary).await?);
-        self.storage.raw().write(&format!("{}/restores/{uuid}", self.primary), format!("{time}\n").into()).await
+    /// Records that the primary's backup was restored as a cluster that accepts writes. If a standby has claimed the primary's
+    /// place, returns its UUID instead, and leaves no record.
+    pub(crate) async fn record_restore(&self, uuid: &str) -> anyhow::Result<Option<String>> {
+        let (path, time) = (format!("{}/restores/{uuid}", self.primary), self.copied_until(self.primary).await?);
+        self.storage.raw().write(&path, format!("{}\n", everstep_base::clock::now().max(time)).into()).await?;
+        let successor = self.standbys().await?.successor;
+        if successor.is_some() {
+            self.storage.raw().delete(&path).await?;
+        }
+        Ok(successor)
     }
 
     /// Returns the error about a restored cluster, unless the primary has outlived it.

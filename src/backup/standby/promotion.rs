@@ -88,6 +88,10 @@ pub(super) async fn promote(
             true => take_by_force(server, &before, is_hasty).await?,
             false => Some(claim_seal(server, &before).await?),
         };
+        if claimed.is_some() && !is_hasty {
+            // A restore that has ended just before the claim could not see it.
+            PrimaryBackup::open(&before)?.refuse_rival(&own_claim(server)?, i64::MAX).await?;
+        }
         if let Some(seal) = claimed.filter(|_| force && !is_hasty) {
             has_lease_ended = outwait_primary(server, &before, seal).await.context(
                 "this standby is not promoted, but the primary will seal itself if it finds the claim, so try again",
@@ -123,9 +127,7 @@ fn row(server: &Server) -> anyhow::Result<Standby> {
 async fn claim_seal(server: &Arc<Server>, before: &Standby) -> anyhow::Result<Seal> {
     let (backup, own) = (PrimaryBackup::open(before)?, own_claim(server)?);
     // Without this, the second standby of a lost primary would be told to seal it.
-    if let Some(rival) = backup.claims().rival(Some(&own)).await? {
-        bail!(rival);
-    }
+    backup.refuse_rival(&own, i64::MAX).await?;
     // A standby that is behind the storage may have a seal that the primary has undone since.
     let stored = Progress::of_all(&read_progress(&backup.storage, &backup.primary).await?);
     catch_up(server, stored).await?;
@@ -224,11 +226,12 @@ async fn outwait_primary(server: &Arc<Server>, before: &Standby, seal: Seal) -> 
 async fn claim_by_force(server: &Server, row: &Standby) -> anyhow::Result<Seal> {
     let (backup, own) = (PrimaryBackup::open(row)?, own_claim(server)?);
     // The error of a read tells a bucket that is gone from one that is overloaded. That of a listing does not.
-    let stored = Progress::of_all(&read_progress(&backup.storage, &backup.primary).await?);
+    let recorded = read_progress(&backup.storage, &backup.primary).await?;
     let before = if row.stage() == Stage::Promoted { row.promoted } else { i64::MAX };
-    if let Some(rival) = backup.claims().rival_before(Some(&own), before).await? {
-        bail!(rival);
-    }
+    // Segments beyond `progress.json` are no sign of life either.
+    let listed = listed_progress(&backup.storage, &backup.primary.uuid, &recorded);
+    let (refused, listed) = tokio::join!(backup.refuse_rival(&own, before), listed);
+    let stored = Progress::of_all(&refused.and(listed)?);
     let number = backup.claims().take_next(ShardRow::decode(&row.shard_row)?.access.seal_number, &own).await?;
     note_claim(server).await;
     Ok(Seal { number, stored })
@@ -312,6 +315,11 @@ impl PrimaryBackup {
 
     fn claims(&self) -> Claims<'_> {
         Claims { storage: &self.storage, primary: &self.primary.uuid }
+    }
+
+    /// Fails with [`Succeeded`] if another cluster has taken the primary's place. Counts only the restores `before` a time.
+    async fn refuse_rival(&self, own: &Claim, before: i64) -> anyhow::Result<()> {
+        self.claims().rival_before(Some(own), before).await?.map_or(Ok(()), |rival| Err(rival.into()))
     }
 
     /// Returns the moment up to which the storage has all of the primary's shards. A primary may have died between its

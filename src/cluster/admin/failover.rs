@@ -18,7 +18,7 @@ use statemachine::op::op::Kind;
 use statemachine::op::SealShard;
 use statemachine::standby::{Stage, Standby};
 use statemachine::tables::{self, ShardRow};
-use statemachine::{Fault, Kv};
+use statemachine::{Fault, Kv, Rule};
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -192,12 +192,13 @@ impl Server {
         self.latest_statuses().iter().filter_map(|node| Some((node.node_id, node.fencing.clone()?))).collect()
     }
 
-    /// Returns whether all nodes have `backup.lease`, or `None` if that depends on a node that does not answer, or
-    /// knows of no standby yet.
+    /// Returns whether all nodes have `backup.lease`, or `None` if that depends on a node that does not answer, knows of
+    /// no standby yet, or may be rolled back.
     pub fn do_all_need_the_lease(&self) -> Option<bool> {
         let (directory, others) = (&self.directory, self.fencing_of_others());
-        let all_have_it =
-            directory.lease_left().is_some() && others.iter().all(|(_, other)| other.lease_left.is_some());
+        let all_have_it = directory.format().has(Rule::LeaseIsAnnounced)
+            && directory.lease_left().is_some()
+            && others.iter().all(|(_, other)| other.lease_left.is_some());
         match self.metadata.wants_lease && others.iter().all(|(_, other)| other.wants_lease) {
             true => (all_have_it && others.len() + 1 == directory.peers.nodes().len()).then_some(true),
             false => Some(false),

@@ -171,6 +171,30 @@ async fn a_gap_stops_a_standby_and_a_restore_of_a_sealed_cluster_accepts_writes(
     futures::future::join_all([standby, restored].map(Node::shutdown)).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lease_is_announced_when_no_rollback_can_end_it() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let released = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/formats/format-3.tar.xz");
+    assert!(Command::new("tar").args(["-xf", released]).current_dir(&directory).status().expect("it runs").success());
+    let mut config = site(directory.path(), "data/node-1");
+    (config.cluster_id, config.backup.lease) = ("dev-b07b6d9b-4b30-4603-8232-043f3551887b".into(), true);
+    let primary = Node::start(config.clone()).await.expect("it starts");
+    fill(&primary, &site(directory.path(), "standby"), true).await;
+    let lease = entries(&directory.path().join("backup"))[0].join("claims/lease");
+    until(&primary, "it has a lease", |status| status.nodes[0].fencing.iter().any(|its| its.lease_left.is_some()))
+        .await;
+    assert_eq!(primary.server().do_all_need_the_lease(), None);
+    expect(&primary, "cluster upgrade", true, "format");
+    restarts::until("the lease is announced", async || lease.exists()).await;
+    primary.shutdown().await;
+
+    (config.backup.storage, config.backup.break_lease) = (None, true);
+    config.bootstrap.namespaces.push(NamespaceSeed::named("new"));
+    let primary = Node::start(config).await.expect("it starts");
+    primary.namespaces().by_name("new").await.expect("it is created without a lease");
+    primary.shutdown().await;
+}
+
 /// Makes the storage's path lead to another directory, as mounting or unmounting a share does.
 fn mount(directory: &Path, name: &str) {
     fs_err::create_dir_all(directory.join(name)).expect("a directory");

@@ -85,7 +85,18 @@ fn nodes_that_a_recovery_gives_up_do_not_write() {
 fn one_cluster_writes_after_a_failover() {
     passes(&["8"], "signals");
     passes(&["48"], "refused starts");
-    passes(&["58"], "promotions");
+}
+
+#[test]
+fn a_promotion_needs_a_seal_that_still_holds() {
+    for seed in ["58", "68", "78"] {
+        passes(&[seed], "promotions");
+    }
+}
+
+#[test]
+fn a_restore_and_a_promotion_exclude_each_other() {
+    passes(&["88"], "faults");
 }
 
 #[test]

@@ -98,27 +98,8 @@ pub async fn lease_switched_off() {
     require(writers == [!is_promoted, is_promoted], "safety", || format!("{writers:?} write"));
 }
 
-/// A sealed primary returns from an earlier image. Its standby has only seen the seal.
-pub async fn sealed_primary_set_back() {
-    let (primary, standby) = (Site::new(1..=1, Some(1)).with_one_shard(), Site::new(101..=101, None));
-    let image = machines::data_dir(1).with_extension("image");
-    bring_up(&primary).await;
-    restore(&standby, true).await;
-    seconds(5).await;
-    machines::copy_at_rest(&machines::data_dir(1), &image);
-    within(30, admin(1).seal_cluster(SealClusterRequest::default())).await.expect("all works");
-    seconds(5).await;
-    faults::inject([Fault::PoweredOff(1)]).await;
-    faults::heal();
-    machines::copy(&image, &machines::data_dir(1));
-    primary.start(1).await;
-    seconds(10).await;
-    require(promote(&standby, false).await.is_err(), "safety", || "promoted under an outdated seal".into());
-    let forced = promote(&standby, true).await;
-    require(forced.is_ok_and(|it| !it.is_complete), "truth", || {
-        "a forced promotion fails, or claims all writes".into()
-    });
-    require(!writes(&primary).await, "safety", || "both clusters write".into());
+pub(super) async fn primary_uuid() -> String {
+    everstep_backup::select(&storage(), None).await.expect("the bucket works for the operator").uuid
 }
 
 pub fn storage() -> Storage {
@@ -126,7 +107,7 @@ pub fn storage() -> Storage {
     everstep_backup::open(bucket::LOCATION, keys).expect("it is simulated")
 }
 
-async fn restore(site: &Site, standby: bool) {
+pub(super) async fn restore(site: &Site, standby: bool) {
     restore_with(site, RestoreOptions { standby, ..Default::default() }).await;
 }
 
@@ -138,7 +119,7 @@ pub async fn restore_with(site: &Site, options: RestoreOptions<'_>) {
     bring_up(site).await;
 }
 
-async fn promote(standby: &Site, force: bool) -> Result<PromoteStandbyResponse, String> {
+pub(super) async fn promote(standby: &Site, force: bool) -> Result<PromoteStandbyResponse, String> {
     let request = PromoteStandbyRequest { force, ..Default::default() };
     let answer = within(3600, admin(pick(&standby.running())).promote_standby(request)).await;
     let answer = answer.map_err(|error| error.message().to_owned());
@@ -147,14 +128,14 @@ async fn promote(standby: &Site, force: bool) -> Result<PromoteStandbyResponse, 
 }
 
 /// Returns whether any node acknowledges a start.
-async fn writes(site: &Site) -> bool {
+pub(super) async fn writes(site: &Site) -> bool {
     let id = |node| format!("probe-{node}-{}", world::now().as_millis());
     let starts =
         site.nodes.iter().map(async |&node| load::start_order(client(node), &id(node), "nobody").await.is_ok());
     join_all(starts).await.contains(&true)
 }
 
-fn slow_bucket(site: &Site) -> Vec<Fault> {
+pub(super) fn slow_bucket(site: &Site) -> Vec<Fault> {
     let millis = pick(&[0, 1100, 3000]);
     site.nodes.iter().map(|&node| Fault::Bucket(node, BucketFault::Slow(millis))).collect()
 }
@@ -238,8 +219,7 @@ async fn beside_a_running_primary(primary: &Site, standby: &Site) -> Option<Dura
 
 /// The claim does not reach the primary, as with a standby that follows a copy of the bucket.
 async fn beside_a_primary_that_sees_no_claim(primary: &Site, standby: &Site) {
-    let uuid = everstep_backup::select(&storage(), None).await.expect("the bucket works for the operator").uuid;
-    let claim = format!("{uuid}/claims/0000000001");
+    let claim = format!("{}/claims/0000000001", primary_uuid().await);
     let hide_claim = async {
         loop {
             bucket::remove(&claim).await;

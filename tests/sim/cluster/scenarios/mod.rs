@@ -1,6 +1,7 @@
 //! What happens in a run. The seed's last digit chooses the scenario, and the seed all its details.
 
 mod archive;
+mod claims;
 mod concurrency;
 mod failover;
 mod growth;
@@ -85,7 +86,10 @@ pub async fn of_seed(seed: u64) {
         7 if seed % 100 == 77 => lost_disks::killed_with_whole_disks().await,
         7 => lost_disks::set_back().await,
         8 if seed % 100 == 48 => failover::lease_switched_off().await,
-        8 if seed % 100 == 58 => failover::sealed_primary_set_back().await,
+        8 if seed % 100 == 58 => claims::sealed_primary_set_back(true).await,
+        8 if seed % 100 == 68 => claims::sealed_primary_set_back(false).await,
+        8 if seed % 100 == 78 => claims::promotion_is_repeated().await,
+        8 if seed % 100 == 88 => claims::promoted_during_a_restore(if seed == 88 { 0 } else { 10_000 }).await,
         9 if seed % 50 == 49 => failover::recovered_beside_a_majority().await,
         _ => failover::run().await,
     }

@@ -1,0 +1,92 @@
+//! A promotion meets an outdated seal, its own earlier claim, or a restore.
+
+use std::time::Duration;
+
+use everstep_backup::RestoreOptions;
+use everstep_storage::identity;
+use proto::everstep::admin::v1::SealClusterRequest;
+use tokio::time::{sleep, timeout};
+
+use super::failover::{primary_uuid, promote, restore, slow_bucket, storage, writes};
+use crate::faults::{self, BucketFault, Fault};
+use crate::machines;
+use crate::operator::{admin, bring_up, eventually, seconds, within};
+use crate::site::Site;
+use crate::world::{self, require, OUTSIDE};
+
+/// Starts a primary, node 1, and its standby, node 101.
+async fn two_nodes(log_every: u64, has_lease: bool) -> (Site, Site) {
+    let primary = Site::new(1..=1, Some(log_every)).with_one_shard().with_lease(has_lease);
+    let standby = Site::new(101..=101, None);
+    bring_up(&primary).await;
+    restore(&standby, true).await;
+    (primary, standby)
+}
+
+async fn seal() {
+    within(30, admin(1).seal_cluster(SealClusterRequest::default())).await.expect("all works");
+}
+
+/// A sealed primary returns from an earlier image. Its standby has seen the seal, unless `progress.json` lacks it.
+pub async fn sealed_primary_set_back(is_recorded: bool) {
+    let ((primary, standby), image) = (two_nodes(1, true).await, machines::data_dir(1).with_extension("image"));
+    seconds(5).await;
+    faults::inject((!is_recorded).then_some(Fault::Killed(101))).await;
+    machines::copy_at_rest(&machines::data_dir(1), &image);
+    let (storage, path) = (storage(), format!("{}/progress.json", primary_uuid().await));
+    let progress = storage.raw().read(&path).await.expect("the bucket works").expect("there is a backup");
+    seal().await;
+    seconds(5).await;
+    faults::inject([Fault::PoweredOff(1)]).await;
+    if !is_recorded {
+        storage.raw().write(&path, progress).await.expect("the bucket works");
+    }
+    faults::heal();
+    machines::copy(&image, &machines::data_dir(1));
+    primary.start(1).await;
+    standby.start(101).await;
+    seconds(10).await;
+    require(promote(&standby, false).await.is_err(), "safety", || "promoted under an outdated seal".into());
+    let forced = promote(&standby, true).await;
+    require(forced.is_ok_and(|it| !it.is_complete), "truth", || {
+        "a forced promotion fails, or claims all writes".into()
+    });
+    require(!writes(&primary).await, "safety", || "both clusters write".into());
+}
+
+/// A planned promotion is interrupted after its claim, beside a primary that rarely copies its log.
+pub async fn promotion_is_repeated() {
+    let (_, standby) = two_nodes(300, true).await;
+    seal().await;
+    let origin = identity::recorded_cluster(&machines::data_dir(101)).expect("it is readable").unwrap_or_default();
+    let own = origin.split('/').next().unwrap_or_default().to_owned();
+    let claim = format!("{}/claims/0000000001", primary_uuid().await);
+    storage().raw().write(&claim, own.into()).await.expect("the bucket works");
+    seconds(15).await;
+    let repeated = timeout(Duration::from_secs(10), promote(&standby, false)).await;
+    require(matches!(&repeated, Ok(Ok(it)) if it.is_complete), "progress", || format!("it answers {repeated:?}"));
+}
+
+/// One operator restores a lost primary while another promotes its standby, up to `delay` milliseconds later.
+pub async fn promoted_during_a_restore(delay: u64) {
+    let (primary, standby) = two_nodes(1, false).await;
+    faults::inject([Fault::PoweredOff(1)]).await;
+    faults::heal();
+    machines::remove(&machines::data_dir(1));
+    faults::inject([vec![Fault::Bucket(OUTSIDE, BucketFault::Slow(300))], slow_bucket(&standby)].concat()).await;
+    let promotion = async {
+        while !machines::data_dir(1).exists() {
+            sleep(Duration::from_millis(20)).await;
+        }
+        sleep(world::up_to(delay)).await;
+        promote(&standby, true).await
+    };
+    let (storage, config) = (storage(), primary.config(1));
+    let (restored, promoted) =
+        tokio::join!(everstep_backup::restore(&storage, RestoreOptions::default(), &config), promotion);
+    world::note(format!("the restore answers {:?}", restored.as_ref().err()));
+    require(restored.is_err() || promoted.is_err(), "safety", || "both clusters would write".into());
+    if restored.is_err() && promoted.is_err() {
+        eventually(0, "progress", async || promote(&standby, true).await).await;
+    }
+}
