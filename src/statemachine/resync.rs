@@ -92,12 +92,12 @@ pub fn ask_for_run(ctx: &mut Context<'_, '_>, key: &DeadlineKey) -> Decided<()> 
         from = 1 + match (child.filter(|child| child.initiated_event_id < next_external), external) {
             (Some(child), _) => {
                 let event_id = child.initiated_event_id;
-                outbox::withdraw(ctx, child.outbox_id);
+                outbox::withdraw(ctx, child.outbox_id)?;
                 repeat_start(ctx, &run, &run, child)?;
                 event_id
             }
             (None, Some(external)) => {
-                outbox::withdraw(ctx, external.outbox_id);
+                outbox::withdraw(ctx, external.outbox_id)?;
                 repeat_external(ctx, &run, &run, external)?;
                 next_external
             }

@@ -76,7 +76,7 @@ fn is_closing(attributes: &Attributes) -> bool {
 /// not recorded yet, the `StartChild` message is withdrawn from the outbox instead.
 pub fn apply_policy(ctx: &mut Context<'_, '_>, run: &Run, child: Child) -> Decided<()> {
     if child.run_id.is_empty() {
-        outbox::withdraw(ctx, child.outbox_id);
+        outbox::withdraw(ctx, child.outbox_id)?;
         return Ok(());
     }
     let cancel = match child.parent_close_policy() {

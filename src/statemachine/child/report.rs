@@ -28,7 +28,7 @@ pub fn start(ctx: &mut Context<'_, '_>, message: &ReportChildStart) -> Decided<(
     if !child.run_id.is_empty() {
         return Ok(());
     }
-    outbox::withdraw(ctx, child.outbox_id);
+    outbox::remove(ctx, child.outbox_id);
     if message.failed_cause == 0 {
         record_start(ctx, &mut run, &child, &reference.run_id)?;
         let (namespace_id, workflow_id) = (reference.namespace_id.clone(), reference.workflow_id.clone());
@@ -148,7 +148,7 @@ pub fn close(ctx: &mut Context<'_, '_>, message: &ReportChildClose) -> Decided<(
     let Some((mut run, mut child)) = found else { return Ok(()) };
     if child.run_id.is_empty() {
         // The child's close report arrived before its start report, so the start is recorded first.
-        outbox::withdraw(ctx, child.outbox_id);
+        outbox::remove(ctx, child.outbox_id);
         record_start(ctx, &mut run, &child, &reference.first_run_id)?;
         child = tables::child(ctx.txn, run.key, child.initiated_event_id)?.unwrap_or(child);
     } else if child.run_id != reference.first_run_id {

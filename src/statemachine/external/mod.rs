@@ -40,7 +40,7 @@ pub fn withdraw_after(ctx: &mut Context<'_, '_>, run: &Run, event_id: i64) -> De
         return Ok(());
     }
     for row in tables::externals(ctx.txn, run.key)?.into_iter().filter(|row| row.initiated_event_id > event_id) {
-        outbox::withdraw(ctx, row.outbox_id);
+        outbox::withdraw(ctx, row.outbox_id)?;
     }
     Ok(())
 }

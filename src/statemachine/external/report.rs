@@ -24,7 +24,7 @@ pub fn decide(ctx: &mut Context<'_, '_>, message: &ReportExternal) -> Decided<()
     if !message.request_id.is_empty() && message.request_id != row.request_id {
         return Ok(());
     }
-    outbox::withdraw(ctx, row.outbox_id);
+    outbox::remove(ctx, row.outbox_id);
     let event = event(ctx, &run, row.initiated_event_id, message.failed_cause)?;
     run.record(ctx, event, Extras::default())?;
     close::enforce_buffer_limits(ctx, &mut run)?;

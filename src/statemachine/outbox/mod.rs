@@ -60,7 +60,18 @@ pub fn send(ctx: &mut Context<'_, '_>, namespace_id: &str, workflow_id: &str, ki
 }
 
 /// Removes a message from the outbox that is no longer needed. The message may already have been delivered.
-pub fn withdraw(ctx: &mut Context<'_, '_>, id: u64) {
+///
+/// For a message from before a split it is too late, because the other children deliver their copies. This shard's copy stays,
+/// so that its later messages wait for that one.
+pub fn withdraw(ctx: &mut Context<'_, '_>, id: u64) -> Result<(), Fault> {
+    if !ctx.has(Rule::Splits) || tables::lineage(ctx.txn)?.iter().all(|split| id > split.last_message) {
+        remove(ctx, id);
+    }
+    Ok(())
+}
+
+/// Removes a message from the outbox that its target has answered.
+pub fn remove(ctx: &mut Context<'_, '_>, id: u64) {
     if id != 0 {
         tables::delete_outbox(ctx.txn, id);
     }
@@ -161,6 +172,24 @@ pub(crate) fn receive(ctx: &mut Context<'_, '_>, message: &Op) -> Decided<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::harness::START;
+    use crate::testing::{script, Harness};
+    use crate::Txn;
+
+    #[test]
+    fn a_message_from_before_a_split_is_not_withdrawn() {
+        let mut harness = Harness::default();
+        let mut txn = Txn::new(&harness.replica);
+        // An id is at least the message's time, so those of the first second count as inherited.
+        let last_message = START.unsigned_abs() + 999_999_999;
+        tables::put_lineage(&mut txn, vec![state::Split { last_message, ..Default::default() }]);
+        harness.kv.write(txn.into_writes());
+        harness.replica = harness.kv.clone();
+        let text = "schedule create s trigger queue=inherited\nschedule delete s\ntick 1s\n\
+                    schedule create t trigger wf=other queue=own\nschedule delete t\ndeliver";
+        let said = script::run_in(harness, text, |_| {});
+        assert!(said.contains("ready on inherited") && !said.contains("ready on own"), "{said}");
+    }
 
     #[test]
     fn a_message_arrives_no_earlier_than_it_was_sent() {

@@ -252,7 +252,7 @@ impl Schedule {
     /// Removes the schedule's visibility row, and withdraws its undelivered start messages.
     pub fn retire(&self, ctx: &mut Context<'_, '_>) -> Result<(), Fault> {
         for action in self.row.actions.iter().filter(|action| is_starting(action)) {
-            outbox::withdraw(ctx, action.outbox_id);
+            outbox::withdraw(ctx, action.outbox_id)?;
         }
         visibility::set(ctx, Some(self.visible_key()), None)
     }

@@ -16,10 +16,10 @@ use crate::{child, external, outbox, tables, Context, Fault, Rule};
 /// Withdraws the old run's messages that are still in the outbox.
 pub fn withdraw(ctx: &mut Context<'_, '_>, run: &Run) -> Decided<()> {
     for child in tables::children(ctx.txn, run.key)?.into_iter().filter(|child| child.run_id.is_empty()) {
-        outbox::withdraw(ctx, child.outbox_id);
+        outbox::withdraw(ctx, child.outbox_id)?;
     }
     for external in tables::externals(ctx.txn, run.key)? {
-        outbox::withdraw(ctx, external.outbox_id);
+        outbox::withdraw(ctx, external.outbox_id)?;
     }
     Ok(())
 }
