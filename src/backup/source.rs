@@ -94,8 +94,7 @@ impl Source {
         let uuid = Origin::parse(&greeting.origin).uuid.context("it does not belong to a cluster yet")?;
         ensure!(!status.frozen && !status.awaits_nodes, "it was restored, and only answers reads");
         ensure!(failover::following(&status).is_none(), "it is a standby: back up its primary");
-        let slots: u32 = status.shards.iter().map(|shard| shard.slots).sum();
-        ensure!(slots == u32::from(statemachine::slot::SLOTS), "it is still starting");
+        ensure!(everstep_cluster::has_all_shards(&status), "it is still starting");
         Ok((uuid, status))
     }
 

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{ensure, Context};
+use anyhow::Context;
 use clap::Subcommand;
 use everstep_backup::{self as backup, format_time, RestoreOptions, Storage};
 use everstep_base::config::{duration, Config};
@@ -101,7 +101,6 @@ pub(super) async fn run(Args { command, output }: Args) -> anyhow::Result<ExitCo
         Command::Promote(promote) => promote.run(output).await?,
         Command::Status { nodes, max_lag } => {
             let status = nodes.status().await?;
-            ensure!(!status.cluster_id.is_empty(), "node {} is still starting; try again", status.answered_by);
             output.print(&to_text(&status).context("this cluster is no standby")?, &to_json(&status))?;
             let lag = failover::following(&status).map_or(0, |standby| standby.lag);
             let is_late = Duration::from_nanos(lag.unsigned_abs()) > max_lag;

@@ -3,14 +3,14 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{anyhow, bail};
+use anyhow::{anyhow, ensure};
 use clap::Subcommand;
 use everstep_backup::Source;
 use everstep_base::client::TlsFlags;
 use everstep_base::config::PeerTls;
 use everstep_base::output::Output;
 use everstep_base::tls::{self, Connector};
-use everstep_cluster::problems;
+use everstep_cluster::{has_all_shards, problems};
 use proto::everstep::admin::v1::admin_client::AdminClient;
 use proto::everstep::admin::v1::{ClusterStatusRequest, ClusterStatusResponse, GreetRequest};
 use tokio::time::timeout;
@@ -147,7 +147,7 @@ pub(super) async fn run(Args { command, output }: Args) -> anyhow::Result<ExitCo
     let exit_code = |is_healthy: bool| if is_healthy { ExitCode::SUCCESS } else { ExitCode::from(UNHEALTHY) };
     let result = match command {
         Command::Status { nodes } => {
-            let status = nodes.status().await?;
+            let (_, status) = nodes.first().await?;
             output.print(&status::to_table(&status), &status::to_json(&status))?;
             return Ok(exit_code(problems(&status).is_empty()));
         }
@@ -184,8 +184,11 @@ impl Nodes {
         Ok(self.first().await?.0)
     }
 
+    /// Fails if only starting nodes answer, because a command would take what they show for the whole cluster.
     pub(super) async fn status(&self) -> anyhow::Result<ClusterStatusResponse> {
-        Ok(self.first().await?.1)
+        let (_, status) = self.first().await?;
+        ensure!(has_all_shards(&status), "node {} is still starting; try again", status.answered_by);
+        Ok(status)
     }
 
     /// Adds the other members' addresses if the node that answers is about to leave. Seen from here, an address may lead to another
@@ -226,6 +229,7 @@ impl Nodes {
             .collect()
     }
 
+    /// Returns the first node that answers, and its status. A node that is starting is the last choice.
     pub(super) async fn first(&self) -> anyhow::Result<(AdminClient<Channel>, ClusterStatusResponse)> {
         self.first_within(ANSWER_TIMEOUT).await
     }
@@ -236,17 +240,18 @@ impl Nodes {
         limit: Duration,
     ) -> anyhow::Result<(AdminClient<Channel>, ClusterStatusResponse)> {
         let connector = self.tls.connector(Some(&PeerTls::default().name))?;
-        let mut failures = Vec::new();
+        let (mut failures, mut starting) = (Vec::new(), None);
         for address in &self.address {
             match timeout(STATUS_TIMEOUT, ask(&connector, address, limit))
                 .await
                 .unwrap_or_else(|_| Err(anyhow!("no answer")))
             {
-                Ok(answer) => return Ok(answer),
+                Ok(answer) if has_all_shards(&answer.1) => return Ok(answer),
+                Ok(answer) => starting = starting.or(Some(answer)),
                 Err(error) => failures.push(format!("{address}: {error:#}")),
             }
         }
-        bail!("no node answers: {}", failures.join("; "))
+        starting.ok_or_else(|| anyhow!("no node answers: {}", failures.join("; ")))
     }
 }
 

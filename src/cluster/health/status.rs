@@ -258,6 +258,11 @@ pub(super) fn follower(status: &everstep_raft::FollowerStatus) -> admin::Followe
     }
 }
 
+/// Returns false for the status of a node that is starting, and knows neither the shards nor the members yet.
+pub fn has_all_shards(status: &admin::ClusterStatusResponse) -> bool {
+    status.shards.iter().map(|shard| shard.slots).sum::<u32>() == u32::from(statemachine::slot::SLOTS)
+}
+
 /// Returns the status of each shard as seen by its leader or, without one, by the replica with the highest term.
 fn shards(nodes: &[admin::NodeStatus], slots: &BTreeMap<u32, (u32, u32)>, rows: &Rows) -> Vec<admin::ShardStatus> {
     let mut views: BTreeMap<u32, Vec<(u64, &admin::ReplicaStatus)>> = BTreeMap::new();
