@@ -252,8 +252,8 @@ pub(super) async fn wait(
             if is_current(status) && done(status) {
                 return Ok(());
             }
-            let lines: Vec<String> =
-                status.shards.iter().filter_map(progress).chain(everstep_cluster::splits::progress(status)).collect();
+            let moves = status.shards.iter().filter_map(progress).chain(everstep_cluster::lack_of_room(status));
+            let lines = Vec::from_iter(moves.chain(everstep_cluster::splits::progress(status)));
             lines
                 .iter()
                 .filter(|line| !printed.contains(line))

@@ -10,7 +10,7 @@ use statemachine::quarantine::describe;
 use statemachine::state::MemberState;
 
 use super::{divergence, liveness, round_trips, survival};
-use crate::{failover, member_state, ReadOnly, SYSTEM_SHARD};
+use crate::{failover, lack_of_room, member_state, ReadOnly, SYSTEM_SHARD};
 
 /// Minimum number of voters with which a shard survives the loss of one voter.
 pub const VOTERS_MIN: usize = 3;
@@ -101,6 +101,7 @@ pub fn problems(status: &ClusterStatusResponse) -> Vec<String> {
     if status.awaits_nodes {
         problems.push(ReadOnly::AwaitsNodes.explain().into());
     }
+    problems.extend(lack_of_room(status));
     // Check redundancy only if nothing else is wrong. A node that is down would otherwise be reported again for every
     // shard.
     if problems.is_empty() {

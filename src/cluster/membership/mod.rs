@@ -48,6 +48,7 @@ pub(crate) use founding::Founders;
 pub use goal::has_planned_voters;
 pub(crate) use handshake::{greet, outnumbered};
 pub(crate) use join::join;
+pub use pacing::lack_of_room;
 pub(crate) use pacing::room_for_all;
 pub(crate) use request_checks::{draining, goal_without, removal, survival, transfer, Objection};
 pub(crate) use rows::Rows;

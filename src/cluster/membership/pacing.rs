@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proto::everstep::admin::v1::{BackupStatus, ClusterStatusResponse, NodeStatus};
+use proto::everstep::admin::v1::{BackupStatus, ClusterStatusResponse, NodeStatus, ShardStatus};
 use statemachine::split::layout;
 use statemachine::state::MemberState;
 
 use super::plan::{voter_count, PlanInput};
 use super::Rows;
+use crate::{SYSTEM_SHARD, VOTERS_MIN};
 
 /// How many snapshots a node sends or receives at a time.
 const MOVES_PER_NODE_MAX: usize = 2;
@@ -98,6 +99,18 @@ pub(super) fn room_for(bytes: u64) -> u64 {
 
 pub(super) fn no_room(node: u64, shard: u32, bytes: u64) -> String {
     format!("node {node} lacks the {} MB of free disk that shard {shard} needs", room_for(bytes).div_ceil(1_000_000))
+}
+
+/// Says why a shard lacks a voter, if that is because no other node has room for it.
+pub fn lack_of_room(status: &ClusterStatusResponse) -> Option<String> {
+    let is_short =
+        |shard: &&ShardStatus| shard.shard != SYSTEM_SHARD && shard.settled && shard.voters.len() < VOTERS_MIN;
+    status.shards.iter().filter(is_short).filter(|_| status.replicas_on_voters).find_map(|shard| {
+        let others =
+            status.nodes.iter().filter(|node| node.disk_free_bytes > 0 && !shard.voters.contains(&node.node_id));
+        let best = others.max_by_key(|node| usable(node)).filter(|node| usable(node) < room_for(shard.bytes))?;
+        Some(no_room(best.node_id, shard.shard, shard.bytes))
+    })
 }
 
 /// Fails with the reason unless every node has room for every shard.

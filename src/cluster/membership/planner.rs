@@ -124,8 +124,10 @@ fn next_op(rows: &Rows, plan_input: &PlanInput, voters: &dyn Fn(u32) -> Option<B
     if !rows.placements.keys().all(|shard| rows.is_settled(*shard)) {
         return None;
     }
+    // A shard that found no room on the new node has no second voter, for which a restored cluster with two members would wait.
+    let are_all_copied = rows.placements.values().all(|place| place.voters.len() > 1);
     let done = |member: &&Member| match member.state() {
-        MemberState::Joining => plan_input.up.contains(&member.node_id),
+        MemberState::Joining => are_all_copied && plan_input.up.contains(&member.node_id),
         MemberState::Leaving => rows.placements.values().all(|place| !place.voters.contains(&member.node_id)),
         MemberState::Unspecified | MemberState::Active | MemberState::Removed => false,
     };

@@ -84,6 +84,10 @@ fn nodes_that_a_recovery_gives_up_do_not_write() {
 #[test]
 fn one_cluster_writes_after_a_failover() {
     passes(&["8"], "signals");
+}
+
+#[test]
+fn a_promised_lease_outlasts_other_settings() {
     passes(&["48"], "refused starts");
 }
 
@@ -107,6 +111,11 @@ fn shards_split_and_replicas_move_during_faults() {
 #[test]
 fn a_backup_restores_the_moments_of_a_split() {
     passes(&["1000004"], "splits");
+}
+
+#[test]
+fn a_node_without_room_stops_no_restored_cluster() {
+    passes(&["1000014"], "faults");
 }
 
 #[test]

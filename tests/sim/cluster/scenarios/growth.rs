@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use everstep_backup::RestoreOptions;
-use everstep_cluster::{has_planned_voters, splits, Recovery};
+use everstep_cluster::{has_planned_voters, problems, splits, Recovery};
 use everstep_storage::{LogStore, ReplicaDirectory, Resources, FIRST_ENTRY};
 use proto::everstep::admin::v1::{
     ClusterStatusResponse, RemoveNodeRequest, ReplicaStatus, SetReplicasRequest, SplitShardsRequest, Survey,
@@ -183,6 +183,24 @@ pub async fn restored_within_a_split() {
     come_to_rest(&restored).await;
     checks::nothing_is_lost(&restored, &load, Duration::from_nanos((moment - START).unsigned_abs()) - CLOCK_ERROR)
         .await;
+}
+
+/// A node without room for a replica joins a restored node.
+pub async fn restored_node_is_joined_without_room() {
+    let (site, mut restored) = (Site::new(1..=1, Some(1)).with_one_shard(), Site::new(101..=101, None));
+    bring_up(&site).await;
+    backup_catches_up().await;
+    faults::inject([Fault::Killed(1)]).await;
+    failover::restore_with(&restored, RestoreOptions::default()).await;
+    faults::inject([102, 103].map(|node| Fault::Disk(node, DiskFault::Full { percent_of_reserve: 100 }))).await;
+    restored.nodes.extend([102, 103]);
+    restored.start_all().await;
+    seconds(10).await;
+    require(failover::writes(&restored).await, "progress", || "the join has stopped the cluster".into());
+    let said = problems(&status(101).await.unwrap_or_default());
+    require(said.iter().any(|it| it.contains("of free disk")), "truth", || format!("the problems are {said:?}"));
+    faults::heal();
+    come_to_rest(&restored).await;
 }
 
 pub async fn with_a_standby() {

@@ -56,6 +56,7 @@ pub async fn of_seed(seed: u64) {
             0 => growth::under_faults(&[3600]).await,
             1 | 2 => growth::under_faults(&[1, 4]).await,
             3 => growth::under_faults(&[4, 25, 60]).await,
+            4 if seed % 100 == 14 => growth::restored_node_is_joined_without_room().await,
             4 => growth::restored_within_a_split().await,
             5 | 6 => growth::with_a_standby().await,
             7 => growth::recovered_from_several_nodes(seed % 20 == 7).await,
