@@ -52,17 +52,7 @@ pub async fn of_seed(seed: u64) {
         return growth::for_hours().await;
     }
     if seed >= FIRST_OF_GROWTH {
-        return match seed % 10 {
-            0 => growth::under_faults(&[3600]).await,
-            1 | 2 => growth::under_faults(&[1, 4]).await,
-            3 => growth::under_faults(&[4, 25, 60]).await,
-            4 if seed % 100 == 14 => growth::restored_node_is_joined_without_room().await,
-            4 => growth::restored_within_a_split().await,
-            5 | 6 => growth::with_a_standby().await,
-            7 => growth::recovered_from_several_nodes(seed % 20 == 7).await,
-            8 => growth::stale_voter_meets_a_new_replica().await,
-            _ => growth::founder_without_its_shards().await,
-        };
+        return of_growth(seed).await;
     }
     let hides_replicas = seed / 10 % 3 == 2;
     match seed % 10 {
@@ -93,5 +83,19 @@ pub async fn of_seed(seed: u64) {
         8 if seed % 100 == 88 => claims::promoted_during_a_restore(if seed == 88 { 0 } else { 10_000 }).await,
         9 if seed % 50 == 49 => failover::recovered_beside_a_majority().await,
         _ => failover::run().await,
+    }
+}
+
+async fn of_growth(seed: u64) {
+    match seed % 10 {
+        0 => growth::under_faults(&[3600]).await,
+        1 | 2 => growth::under_faults(&[1, 4]).await,
+        3 => growth::under_faults(&[4, 25, 60]).await,
+        4 if seed % 100 == 14 => growth::restored_node_is_joined_without_room().await,
+        4 => growth::restored_within_a_split().await,
+        5 | 6 => growth::with_a_standby().await,
+        7 => growth::recovered_from_several_nodes(seed % 20 == 7).await,
+        8 => growth::stale_voter_meets_a_new_replica().await,
+        _ => growth::founder_without_its_shards().await,
     }
 }
