@@ -11,16 +11,25 @@ from temporalio.api.workflowservice.v1 import (
     RespondWorkflowTaskCompletedRequest,
 )
 
-POLL_TIMEOUT = timedelta(seconds=60)
+POLLS_MAX = 5
+POLL_TIMEOUT = timedelta(seconds=12)
 COMPLETE = Command(
     command_type="COMMAND_TYPE_COMPLETE_WORKFLOW_EXECUTION", complete_workflow_execution_command_attributes={}
 )
 
 
+async def take(poll, request):
+    """Polls again as a worker does, because Temporal can leave a poll empty although a task waits."""
+    for _ in range(POLLS_MAX):
+        if (task := await poll(request, timeout=POLL_TIMEOUT)).task_token:
+            return task
+    raise AssertionError(f"the queue {request.task_queue.name} gives no task")
+
+
 async def run_task(client, queue, *commands, identity="me"):
     """Temporal does not list a poller without an identity, so `finish` does not wait for it."""
     poll = PollWorkflowTaskQueueRequest(namespace=client.namespace, task_queue=TaskQueue(name=queue), identity=identity)
-    task = await client.workflow_service.poll_workflow_task_queue(poll, timeout=POLL_TIMEOUT)
+    task = await take(client.workflow_service.poll_workflow_task_queue, poll)
     answer = RespondWorkflowTaskCompletedRequest(
         namespace=client.namespace, task_token=task.task_token, commands=commands
     )
@@ -28,9 +37,9 @@ async def run_task(client, queue, *commands, identity="me"):
     return task
 
 
-async def take_activity(client, queue, timeout=POLL_TIMEOUT):
+async def take_activity(client, queue):
     poll = PollActivityTaskQueueRequest(namespace=client.namespace, task_queue=TaskQueue(name=queue), identity="me")
-    return await client.workflow_service.poll_activity_task_queue(poll, timeout=timeout)
+    return await take(client.workflow_service.poll_activity_task_queue, poll)
 
 
 def command(kind, **attributes):

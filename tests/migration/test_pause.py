@@ -67,14 +67,6 @@ async def set_rate_limit(client, rate):
     await client.workflow_service.update_task_queue_config(request)
 
 
-async def take_from_reopened_queue(source):
-    """A poll that reaches Temporal before the new rate limit has spread can stay empty, so this polls again."""
-    for _ in range(5):
-        if (task := await take_activity(source, "orders", timedelta(seconds=12))).task_token:
-            return task
-    pytest.fail("the queue stays closed")
-
-
 async def let_activity_wait(source):
     await source.start_workflow("Order", id="order", task_queue="orders")
     await run_task(source, "orders", schedule_activity("orders"), identity="")
@@ -100,7 +92,7 @@ async def a_closed_queue_keeps_its_own_limit(source, commands):
     assert "both may be serving" in str(await commands.run("import verify", code=1))
     target = await Client.connect(commands.own.address, namespace=source.namespace)
     assert await rate_limit(source) == await rate_limit(target) == (2.5, "the bank")
-    assert (await take_from_reopened_queue(source)).attempt == 1
+    assert (await take_activity(source, "orders")).attempt == 1
 
 
 async def an_old_source_needs_the_operators_word(source, commands):
@@ -276,7 +268,7 @@ async def verify_finds_an_attempt_that_has_failed_on_temporal(source, commands):
     await let_activity_wait(source)
     await commands.run("import finish")
     await set_rate_limit(source, 10)
-    token = (await take_from_reopened_queue(source)).task_token
+    token = (await take_activity(source, "orders")).task_token
     await source.get_async_activity_handle(task_token=token).fail(RuntimeError("charged, but the answer was lost"))
     of_run, of_queue, _ = (await commands.run("import verify", code=1))["problems"]
     assert "a worker has run its activity" in of_run["reason"] and "no rate limit of 0" in of_queue["reason"]
