@@ -84,6 +84,11 @@ pub async fn restore(storage: &Storage, options: RestoreOptions<'_>, config: &Co
         (Claims { storage, primary: &primary }, accepts_writes && !simulation::omits(Safeguard::RestoreRecord));
     // This look only spares the download.
     let before = claims.standbys().await.ok();
+    ensure!(
+        !(resumes && before.as_ref().is_some_and(|found| found.is_recovered)),
+        "this cluster was recovered, and goes on with a new UUID: restore that backup. To run this older state beside it, name \
+         the moment with --to"
+    );
     refuse_successor(before.as_ref().and_then(|found| found.successor.as_ref()).filter(|_| resumes))?;
     let directory = blocking::in_place(|| RestoringDirectory::create(&config.data_dir))?;
     if must_tell && !options.ignore_standbys && before.is_some_and(|found| found.has_standby) {

@@ -95,6 +95,7 @@ pub(super) async fn run(Args { command, output }: Args) -> anyhow::Result<ExitCo
     match command {
         Command::Create(create) => {
             let config = Config::load(&create.config)?;
+            super::backup::mark_as_restoring(&config)?;
             let storage = Arc::new(create.stored.location.open_source(&config, true).await?);
             with_progress(storage.clone(), create.run(&storage, &config, output)).await?;
         }

@@ -78,7 +78,7 @@ impl RestoringDirectory {
 pub(super) fn check_finished(directory: &Path) -> Result<(), StoreError> {
     match directory.join(UNFINISHED).exists() {
         false => Ok(()),
-        true => Err(StoreError::io("data directory", "a restore was interrupted: run `everstep backup restore` again")),
+        true => Err(StoreError::io("data directory", "a restore or the creation of a standby is unfinished: run the same command again, or empty the directory to give it up")),
     }
 }
 

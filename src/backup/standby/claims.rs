@@ -76,7 +76,7 @@ pub(crate) struct Standbys {
     pub(crate) has_standby: bool,
     pub(super) has_lease: bool,
     /// Some of the primary's nodes go on as a cluster with a new UUID.
-    pub(super) is_recovered: bool,
+    pub(crate) is_recovered: bool,
     /// The UUID of one that was promoted.
     pub(crate) successor: Option<String>,
 }

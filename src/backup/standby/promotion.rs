@@ -88,10 +88,6 @@ pub(super) async fn promote(
             true => take_by_force(server, &before, is_hasty).await?,
             false => Some(claim_seal(server, &before).await?),
         };
-        if claimed.is_some() && !is_hasty {
-            // A restore that has ended just before the claim could not see it.
-            PrimaryBackup::open(&before)?.refuse_rival(&own_claim(server)?, i64::MAX).await?;
-        }
         if let Some(seal) = claimed.filter(|_| force && !is_hasty) {
             has_lease_ended = outwait_primary(server, &before, seal).await.context(
                 "this standby is not promoted, but the primary will seal itself if it finds the claim, so try again",
@@ -100,6 +96,9 @@ pub(super) async fn promote(
                 has_lease_ended || !was_promised || seal.holds(server),
                 "this standby is not promoted, because the primary has just given up its lease: stop it, and try again"
             );
+        }
+        if claimed.is_some() && !is_hasty {
+            confirm_claim(server, &before).await?;
         }
         is_complete = claimed.is_some_and(|seal| !force || seal.holds(server));
         ensure!(
@@ -147,9 +146,10 @@ async fn claim_seal(server: &Arc<Server>, before: &Standby) -> anyhow::Result<Se
         }
         ensure!(
             Instant::now() < deadline,
-            "the primary is not sealed as of {}, the moment that this standby has reached: run `everstep cluster seal` \
+            "the primary is not sealed as of {}, the moment that this standby has reached: {}run `everstep cluster seal` \
              there, or use --force if the primary is lost",
-            format_time(row(server)?.reached)
+            format_time(row(server)?.reached),
+            server.primary_seal().map_or("", |_| "its seal was half undone, so repeat `everstep cluster unseal`, and then ")
         );
         sleep(CHECK_INTERVAL * 5).await;
     }
@@ -235,6 +235,18 @@ async fn claim_by_force(server: &Server, row: &Standby) -> anyhow::Result<Seal> 
     let number = backup.claims().take_next(ShardRow::decode(&row.shard_row)?.access.seal_number, &own).await?;
     note_claim(server).await;
     Ok(Seal { number, stored })
+}
+
+/// Fails if a forced unseal has erased the claim, or if a restore has ended just before it, and so could not see it.
+async fn confirm_claim(server: &Server, row: &Standby) -> anyhow::Result<()> {
+    let (backup, own) = (PrimaryBackup::open(row)?, own_claim(server)?);
+    let claims = backup.claims();
+    let (standbys, ()) = tokio::try_join!(claims.standbys(), backup.refuse_rival(&own, i64::MAX))?;
+    ensure!(
+        standbys.successor.map(Claim::Successor) == Some(own),
+        "this standby is not promoted, because its claim is gone from the storage: was the primary unsealed by force?"
+    );
+    Ok(())
 }
 
 /// Makes the status show the promotion as unfinished until it is done.

@@ -215,6 +215,7 @@ pub(super) async fn run(Args { command, output }: Args) -> anyhow::Result<()> {
         }
         Command::Restore(restore) => {
             let config = Config::load(&restore.config)?;
+            mark_as_restoring(&config)?;
             let storage = Arc::new(restore.stored.location.open_source(&config, restore.spread).await?);
             with_progress(storage.clone(), restore.run(&storage, &config, output)).await
         }
@@ -301,6 +302,12 @@ impl Verify {
         ensure!(failed.is_empty(), "the backup is damaged or incomplete: {}", failed.join(", "));
         Ok(())
     }
+}
+
+/// Keeps the node from founding an empty cluster if the command ends before its download has begun.
+pub(super) fn mark_as_restoring(config: &Config) -> anyhow::Result<()> {
+    let marked = everstep_storage::RestoringDirectory::create(&config.data_dir);
+    marked.map(drop).with_context(|| format!("cannot restore into {}", config.data_dir.display()))
 }
 
 pub(super) const SPREAD: &str = " Then start all other `peers` with empty data directories.\n\

@@ -254,6 +254,9 @@ async fn a_recovery_and_a_promotion_exclude_each_other() {
     for _ in 0..2 {
         recover().await.expect("no standby was promoted");
     }
+    let (copy, stored) = (site(directory.path(), "copy"), Storage::open_existing(&storage.to_string_lossy()));
+    let second_writer = restore(&stored.expect("it exists"), RestoreOptions::default(), &copy).await;
+    assert!(second_writer.is_err_and(|error| error.to_string().contains("was recovered")));
     until(&standby, "it learns of it", |status| status.nodes[0].standby_error.contains("was recovered")).await;
     expect(&standby, "standby promote --force --yes", false, "was recovered");
     fs_err::remove_file(storage.join(&uuid).join("claims/0000000001")).expect("the recovered cluster is lost");

@@ -67,6 +67,26 @@ pub async fn promotion_is_repeated() {
     require(matches!(&repeated, Ok(Ok(it)) if it.is_complete), "progress", || format!("it answers {repeated:?}"));
 }
 
+/// A primary that was cut off is unsealed by force while the promotion waits for its lease.
+pub async fn unsealed_during_a_promotion() {
+    let (primary, standby) = two_nodes(1, true).await;
+    seconds(5).await;
+    faults::inject([Fault::Bucket(1, BucketFault::Refuses)]).await;
+    let erase = async {
+        seconds(5).await;
+        // This is what the unseal writes. The primary's log does not reach the bucket.
+        let claim = format!("{}/claims/0000000001", primary_uuid().await);
+        storage().raw().write(&claim, "unsealed\n".into()).await.expect("the bucket works");
+    };
+    let (promoted, ()) = tokio::join!(promote(&standby, true), erase);
+    faults::heal();
+    bring_up(&primary).await;
+    let writers = [writes(&primary).await, writes(&standby).await];
+    require(promoted.is_err() && writers == [true, false], "safety", || {
+        format!("{writers:?} write after {promoted:?}")
+    });
+}
+
 /// One operator restores a lost primary while another promotes its standby, up to `delay` milliseconds later.
 pub async fn promoted_during_a_restore(delay: u64) {
     let (primary, standby) = two_nodes(1, false).await;
