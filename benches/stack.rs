@@ -306,8 +306,8 @@ impl TaskSource for Alone {
 
     fn return_task(&self, _shard: u32, _task: TaskRef) {}
 
-    fn backlog(&self, _queue: &QueueKey) -> BoxFuture<'static, Levels> {
-        Box::pin(async { Levels::default() })
+    fn backlog(&self, _queue: &QueueKey) -> BoxFuture<'static, (Levels, Vec<u32>)> {
+        Box::pin(async { Default::default() })
     }
 }
 

@@ -114,7 +114,7 @@ impl TaskSource for ReadyTaskSource {
         }
     }
 
-    fn backlog(&self, queue: &QueueKey) -> BoxFuture<'static, Levels> {
+    fn backlog(&self, queue: &QueueKey) -> BoxFuture<'static, (Levels, Vec<u32>)> {
         let (led_shards, queue) = (self.led_shards(), queue.clone());
         on_blocking_thread(move || {
             let mut backlog = Levels::default();
@@ -131,7 +131,7 @@ impl TaskSource for ReadyTaskSource {
                     counted < COUNTED_MAX
                 })?;
             }
-            Ok(backlog)
+            Ok((backlog, led_shards.iter().map(|(shard, _)| *shard).collect()))
         })
         .boxed()
     }

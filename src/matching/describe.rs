@@ -26,6 +26,8 @@ pub struct QueueInfo {
     /// `max_tasks_per_second` of the latest poll.
     pub asked_rate: Option<f64>,
     pub levels: Levels,
+    /// How often each shard's tasks are in `levels`: once for each queue, unless its leader is missing or changing.
+    pub counted: BTreeMap<u32, usize>,
 }
 
 /// Backlog and rates by priority.
@@ -82,13 +84,7 @@ impl Core {
 }
 
 impl Matching {
-    /// Describes the queue, merging the descriptions from all nodes that respond.
-    #[boxed]
-    pub async fn describe(&self, queue: &QueueKey) -> QueueInfo {
-        self.describe_together(std::slice::from_ref(queue)).await
-    }
-
-    /// Describes several queues as one, such as a task queue's queues of all versions.
+    /// Describes several queues as one, such as a task queue's queues of all versions, from all nodes that respond.
     #[boxed]
     pub async fn describe_together(&self, queues: &[QueueKey]) -> QueueInfo {
         self.merged(queues, false).await
@@ -117,11 +113,11 @@ impl Matching {
     }
 
     pub(super) async fn describe_here(&self, queue: &QueueKey, polls_only: bool) -> peer::DescribeQueueResponse {
-        let levels = match polls_only {
-            true => Levels::default(),
+        let (levels, shards) = match polls_only {
+            true => Default::default(),
             false => timeout(CALL_TIMEOUT, self.shared.source.backlog(queue)).await.unwrap_or_default(),
         };
-        self.with_inner(|inner, now| inner.core.describe(now, queue, levels))
+        peer::DescribeQueueResponse { shards, ..self.with_inner(|inner, now| inner.core.describe(now, queue, levels)) }
     }
 }
 
@@ -132,6 +128,7 @@ fn merge(views: impl Iterator<Item = peer::DescribeQueueResponse>) -> QueueInfo 
         info.last_poll = info.last_poll.max(Some(view.last_poll).filter(|&time| time > 0));
         // Queries have priority 0 and are not counted as tasks.
         view.levels.into_iter().filter(|level| level.priority > 0).for_each(|level| info.levels.add(level));
+        view.shards.into_iter().for_each(|shard| *info.counted.entry(shard).or_default() += 1);
         info.pollers.extend(view.pollers);
     }
     info.pollers.sort_by(|one, other| one.identity.cmp(&other.identity).then(other.last_access.cmp(&one.last_access)));

@@ -69,8 +69,8 @@ pub trait TaskSource: Send + Sync + 'static {
     /// Proposes `ReturnTask` for a started task whose poller left, when no other poller waits here.
     fn return_task(&self, shard: u32, task: TaskRef);
 
-    /// Returns the approximate number of ready tasks of the queue.
-    fn backlog(&self, queue: &QueueKey) -> BoxFuture<'static, Levels>;
+    /// Returns the approximate number of ready tasks of the queue, and the shards in which they were counted.
+    fn backlog(&self, queue: &QueueKey) -> BoxFuture<'static, (Levels, Vec<u32>)>;
 }
 
 /// Tasks read from the ready tables. If a lane listing is incomplete, `next` is the position at which to continue.

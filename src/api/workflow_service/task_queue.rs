@@ -1,6 +1,7 @@
 //! Describes task queues: pollers, backlog and rates.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use everstep_cluster::Target;
 use everstep_matching::{QueueInfo, QueueLevel, RATE_UNLIMITED};
@@ -18,7 +19,8 @@ use statemachine::deployment::routing::QueueRouting;
 use statemachine::deployment::version;
 use statemachine::deployment::version::{dotted, UNVERSIONED};
 use statemachine::time::{duration, nanos_of_timestamp, timestamp};
-use statemachine::{tables, QueueKey, Reject, TaskType};
+use statemachine::{tables, QueueKey, Reject, Rule, TaskType};
+use tokio::time::{sleep, Instant};
 
 use super::deployment;
 use crate::call::Call;
@@ -29,6 +31,9 @@ use crate::validate;
 /// Priority level shown for an empty queue.
 const PRIORITY_DEFAULT: i32 = 3;
 const BUILD_IDS_MAX: usize = 1000;
+/// How long the count of a backlog waits for an election or a split.
+const COUNT_WAIT: Duration = Duration::from_secs(5);
+const COUNT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 pub async fn describe(
     frontend: &Frontend,
@@ -49,7 +54,9 @@ pub async fn describe(
     let deadline = call.until(CALL_TIMEOUT);
     let request = call.message;
     let key = (!other_partition).then(|| queue_key(&namespace.id, &name, request.task_queue_type));
-    let (info, routing) = queue_info(frontend, key.as_ref()).await?;
+    #[expect(deprecated, reason = "clients still ask for the older fields")]
+    let shows_backlog = request.report_stats || request.include_task_queue_status;
+    let (info, routing) = queue_info(frontend, key.as_ref(), shows_backlog).await?;
     let config = match &key {
         Some(key) => config(frontend, key, deadline).await?,
         None => None,
@@ -76,7 +83,11 @@ fn queue_key(namespace_id: &str, name: &str, task_queue_type: i32) -> QueueKey {
 }
 
 /// Describes a task queue over all its versions.
-async fn queue_info(frontend: &Frontend, key: Option<&QueueKey>) -> Result<(QueueInfo, QueueRouting), ApiError> {
+async fn queue_info(
+    frontend: &Frontend,
+    key: Option<&QueueKey>,
+    needs_backlog: bool,
+) -> Result<(QueueInfo, QueueRouting), ApiError> {
     let Some(key) = key else { return Ok(Default::default()) };
     let routing = deployment::routing_of(frontend, key)?;
     let queues: Vec<_> = deployment::versions_of(frontend, key)?
@@ -84,7 +95,30 @@ async fn queue_info(frontend: &Frontend, key: Option<&QueueKey>) -> Result<(Queu
         .map(|version| key.for_version(Some(&version)))
         .chain([key.clone()])
         .collect();
-    Ok((frontend.matching.describe_together(&queues).await, routing))
+    Ok((describe_together(frontend, &queues, needs_backlog).await?, routing))
+}
+
+/// Describes queues as one. With `needs_backlog`, fails rather than leave out the tasks of a shard.
+pub(super) async fn describe_together(
+    frontend: &Frontend,
+    queues: &[QueueKey],
+    needs_backlog: bool,
+) -> Result<QueueInfo, ApiError> {
+    // Nodes of earlier versions do not say which shards they have counted.
+    let (is_checked, deadline) = (needs_backlog && frontend.has(Rule::ReplicasOnVoters), Instant::now() + COUNT_WAIT);
+    loop {
+        let (shards, info) =
+            (frontend.router.directory.data_shards(), frontend.matching.describe_together(queues).await);
+        let is_missed =
+            |shard: &&u32| is_checked && info.counted.get(shard).copied().unwrap_or_default() != queues.len();
+        let Some(missed) = shards.iter().find(is_missed) else { return Ok(info) };
+        if Instant::now() >= deadline {
+            return Err(ApiError::Unavailable(format!(
+                "the backlog is unknown, because no leader of shard {missed} answers"
+            )));
+        }
+        sleep(COUNT_RETRY_DELAY).await;
+    }
 }
 
 #[expect(deprecated, reason = "clients still read versions as strings")]
@@ -103,11 +137,7 @@ fn versioning_info(routing: &QueueRouting) -> TaskQueueVersioningInfo {
 }
 
 /// Reads the settings made with UpdateTaskQueueConfig.
-async fn config(
-    frontend: &Frontend,
-    key: &QueueKey,
-    deadline: tokio::time::Instant,
-) -> Result<Option<TaskQueueConfig>, ApiError> {
+async fn config(frontend: &Frontend, key: &QueueKey, deadline: Instant) -> Result<Option<TaskQueueConfig>, ApiError> {
     let rows = frontend.router.read(Target::System, deadline).await?;
     Ok(tables::queue_config(&rows, key)?.and_then(|row| row.config))
 }
@@ -139,8 +169,8 @@ async fn enhanced(
         let queues = BTreeMap::from_iter(versions.chain([(String::new(), key.clone())]));
         for id in BTreeSet::from_iter(named.iter().chain(queues.keys().filter(|_| selection.all_active))) {
             let info = match queues.get(id) {
-                _ if request.versions.is_none() => queue_info(frontend, Some(&key)).await?.0,
-                Some(queue) => frontend.matching.describe(queue).await,
+                _ if request.versions.is_none() => queue_info(frontend, Some(&key), request.report_stats).await?.0,
+                Some(queue) => describe_together(frontend, std::slice::from_ref(queue), request.report_stats).await?,
                 None => QueueInfo::default(),
             };
             if !named.contains(id) && info.pollers.is_empty() && info.levels.total().tasks == 0 {

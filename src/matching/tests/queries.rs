@@ -75,7 +75,7 @@ async fn nodes_that_started_with_wrong_clocks_answer_queries_for_each_other() {
         assert!(cluster.nodes[2].has_recent_poller(&sticky_queue("normal"), window).await, "{wrong:?}");
         sleep(2 * window).await;
         assert!(!cluster.nodes[2].has_recent_poller(&sticky_queue("normal"), window).await, "{wrong:?}");
-        let polls = cluster.nodes[2].describe(&sticky_queue("normal")).await.pollers;
+        let polls = cluster.nodes[2].describe_together(&[sticky_queue("normal")]).await.pollers;
         let ago = 1_000_000 * span::SECOND + cluster.net.began.elapsed().as_nanos() as i64 - polls[0].last_access;
         assert_eq!(ago / span::SECOND, 60, "{wrong:?}");
     }

@@ -234,7 +234,7 @@ async fn a_description_is_merged_over_the_nodes() {
     *cluster.tables[2].tasks.lock() = vec![task(&q, "a", 3, 7), task(&q, "b", 3, 8)];
     take(&cluster.nodes[0], &q, "one", 1).await;
     take(&cluster.nodes[1], &q, "two", 1).await;
-    let described = cluster.nodes[2].describe(&q).await;
+    let described = cluster.nodes[2].describe_together(std::slice::from_ref(&q)).await;
     let identities: Vec<&str> = described.pollers.iter().map(|poller| poller.identity.as_str()).collect();
     assert_eq!(identities, ["one", "two"]);
     assert_eq!((described.levels.total().tasks, described.levels.total().oldest), (2, 7));

@@ -167,10 +167,10 @@ impl TaskSource for Table {
         self.returned.lock().push(task);
     }
 
-    fn backlog(&self, _: &QueueKey) -> BoxFuture<'static, Levels> {
+    fn backlog(&self, _: &QueueKey) -> BoxFuture<'static, (Levels, Vec<u32>)> {
         let tasks = self.tasks.lock().len() as i64;
         let level = QueueLevel { priority: 3, tasks, oldest: 7, ..Default::default() };
-        std::future::ready(Levels([(3, level)].into())).boxed()
+        std::future::ready((Levels([(3, level)].into()), Vec::new())).boxed()
     }
 }
 

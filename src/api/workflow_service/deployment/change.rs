@@ -21,6 +21,7 @@ use crate::call::Call;
 use crate::errors::ApiError;
 use crate::frontend::{Frontend, Namespace, CALL_TIMEOUT};
 use crate::validate;
+use crate::workflow_service::task_queue;
 
 fn changer<'r, T>(
     frontend: &'r Frontend,
@@ -169,7 +170,7 @@ async fn lacks_active_queues(changer: Changer<'_>, build_id: &str) -> Result<boo
         }
     }
     drop(rows);
-    let total = frontend.matching.describe_together(&missing).await.levels.total();
+    let total = task_queue::describe_together(frontend, &missing, true).await?.levels.total();
     Ok(total.tasks > 0 || total.add_rate > 0.0)
 }
 

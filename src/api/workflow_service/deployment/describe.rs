@@ -30,7 +30,7 @@ use super::{await_copies, named_version, queues_of};
 use crate::call::Call;
 use crate::errors::ApiError;
 use crate::frontend::{Frontend, CALL_TIMEOUT};
-use crate::workflow_service::task_queue::{stats, stats_by_priority};
+use crate::workflow_service::task_queue::{describe_together, stats, stats_by_priority};
 
 /// How long a description waits for the data shards, so that a workflow can be pinned at once to a version that it shows.
 const COPY_WAIT: Duration = Duration::from_secs(1);
@@ -104,7 +104,7 @@ pub async fn describe_version(
         let mut shown =
             VersionTaskQueue { name: queue.name.clone(), r#type: queue.task_type as i32, ..Default::default() };
         if request.report_task_queue_stats {
-            let info = frontend.matching.describe(&queue.for_version(Some(&version))).await;
+            let info = describe_together(frontend, &[queue.for_version(Some(&version))], true).await?;
             (shown.stats, shown.stats_by_priority_key) = (Some(stats(&info.levels.total())), stats_by_priority(&info));
         }
         version_task_queues.push(shown);
