@@ -129,7 +129,7 @@ impl Node {
         if let Some(warning) = config.peer_port_warning() {
             tracing::warn!("{warning}");
         }
-        let memory::Shares { storage, api: api_memory } = memory::Shares::claim(&config);
+        let memory::Shares { storage, api: api_memory, replicas_max } = memory::Shares::claim(&config);
         let config = Arc::new(Config { storage, ..config });
         let to_nexus_servers = config.nexus.callback_url.as_ref().map_or(0, |_| config.nexus.concurrent);
         let files = Files::claim(config.callbacks.concurrent + to_nexus_servers)?;
@@ -137,7 +137,7 @@ impl Node {
         let backup = Storages::open(&config.backup)?;
         let traces = traces::Exporter::start(&config.traces, config.node_id)?;
         let listeners = Listeners::bind(&config, files, &certificates).await?;
-        let metadata = listeners.metadata(&config)?;
+        let metadata = listeners.metadata(&config, storage::state_stores_max(files.tables).min(replicas_max as u64))?;
         let backend = Backend::open(&config, files, api_memory, metadata, certificates.connector.clone()).await?;
         certificates.keep_current(&backend.tasks);
         let audit = AuditLog::open(&config.audit, config.node_id)?;
@@ -276,7 +276,7 @@ impl Listeners {
     }
 
     /// Builds this node's metadata. If the configuration asks for port 0, uses the port that was actually bound.
-    fn metadata(&self, config: &Config) -> anyhow::Result<NodeMetadata> {
+    fn metadata(&self, config: &Config, replicas_max: u64) -> anyhow::Result<NodeMetadata> {
         let bound = |listener: &Listener| listener.local_addr().map(|address| address.to_string()).unwrap_or_default();
         let advertised = config.advertised_peer_address();
         let peer_address = if advertised.ends_with(":0") { bound(&self.peer) } else { advertised };
@@ -301,6 +301,7 @@ impl Listeners {
             data_dir: config.data_dir.clone(),
             chaos,
             configured_nodes,
+            replicas_max: u32::try_from(replicas_max).unwrap_or(u32::MAX),
             names_no_member: others == 0 && config.join.is_empty(),
             wants_lease: config.backup.lease && config.backup.storage.is_some(),
             breaks_lease: config.backup.break_lease && config.backup.storage.is_none(),

@@ -8,6 +8,8 @@ use fs_err::read_to_string;
 
 /// Memory limit to assume if the system does not report one.
 const UNKNOWN_BYTES: usize = 4 << 30;
+/// An almost empty replica takes up to 4 MiB while shards are split, and replicas may have half of the memory.
+const BYTES_PER_REPLICA: usize = 8 << 20;
 
 /// The division of the node's memory between the stores and the API.
 #[derive(Debug, PartialEq)]
@@ -15,6 +17,7 @@ pub(super) struct Shares {
     pub(super) storage: StorageConfig,
     /// Bytes for the API layer, which subdivides them.
     pub(super) api: usize,
+    pub(super) replicas_max: usize,
 }
 
 impl Shares {
@@ -48,7 +51,11 @@ impl Shares {
             ..configured.clone()
         };
         let excess = stored_bytes(&storage, data_shards).saturating_sub(limit / 6);
-        Self { api: limit.saturating_sub(excess).max(MEMORY_BYTES_MIN), storage }
+        Self {
+            api: limit.saturating_sub(excess).max(MEMORY_BYTES_MIN),
+            storage,
+            replicas_max: limit / BYTES_PER_REPLICA,
+        }
     }
 }
 
@@ -121,7 +128,10 @@ mod tests {
     #[test]
     fn default_sizes_shrink_and_configured_ones_stay() {
         let defaults = StorageConfig::default();
-        assert_eq!(Shares::divide(1 << 30, &defaults, 3), Shares { storage: defaults.clone(), api: 1 << 30 });
+        assert_eq!(
+            Shares::divide(1 << 30, &defaults, 3),
+            Shares { storage: defaults.clone(), api: 1 << 30, replicas_max: 128 }
+        );
         let small = Shares::divide(512 << 20, &defaults, 3);
         assert!(stored_bytes(&small.storage, 3) <= (512 << 20) / 6, "{small:?}");
         let large_cache = StorageConfig { cache_bytes: 8 << 30, ..defaults };

@@ -71,7 +71,7 @@ pub use identity::{identify, record_cluster, recorded_cluster};
 pub use inherited::inherited;
 pub use log_store::LogStore;
 pub use log_watermark::LogWatermark;
-pub use options::{background_jobs, Resources};
+pub use options::{background_jobs, state_stores_max, Resources};
 pub use read_view::ReadView;
 pub use receive::SnapshotReceiver;
 pub use replica_directory::ReplicaDirectory;

@@ -18,6 +18,11 @@ pub fn background_jobs(cores: usize) -> i32 {
     i32::try_from(cores.clamp(2, 4)).unwrap_or(2)
 }
 
+/// Returns for how many state stores this number of open table files is enough.
+pub fn state_stores_max(table_files: u64) -> u64 {
+    (table_files * 3 / 4 / TABLE_FILES_MIN).saturating_sub(1)
+}
+
 /// Values of at least this size are stored in blob files, smaller ones in tables.
 const BLOB_BYTES_MIN: u64 = 4 << 10;
 /// Fraction of the blob files, oldest first, that garbage collection rewrites. It can be small because payloads are
@@ -71,7 +76,7 @@ impl Resources {
 
     /// Sets the number of state stores among which the limit of open files is divided. Affects stores that are opened later.
     pub fn set_state_store_count(&self, count: u64) {
-        if self.table_files_of_each(count) < TABLE_FILES_MIN {
+        if count > state_stores_max(self.config.table_files) {
             let shards = count;
             tracing::warn!(
                 shards,

@@ -47,7 +47,8 @@ impl AdminService {
                 )));
             }
             let splits = Vec::from_iter(splits::to_come(status, shards));
-            match splits.iter().filter(|_| shards > least).find_map(|split| splits::obstacle(status, split.parent)) {
+            let obstacle = splits.iter().find_map(|split| splits::obstacle(status, split));
+            match obstacle.or_else(|| splits::overcrowded(status, &splits)).filter(|_| shards > least) {
                 Some(why) => Err(Objection::WhileDown(format!("no shard is split, because {why}"))),
                 None => Ok(splits),
             }

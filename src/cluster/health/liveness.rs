@@ -40,6 +40,11 @@ pub(crate) fn up(status: &ClusterStatusResponse) -> BTreeSet<u64> {
     status.nodes.iter().filter(|node| is_up(node)).map(|node| node.node_id).collect()
 }
 
+/// Returns the nodes that are not up only because their disks are full.
+pub(crate) fn full(status: &ClusterStatusResponse) -> BTreeSet<u64> {
+    status.nodes.iter().filter(|node| node.up && !is_up(node)).map(|node| node.node_id).collect()
+}
+
 /// Returns whether a node can call another one, directly or through relays.
 pub(crate) fn reaches(from: &NodeStatus, to: u64) -> bool {
     !from.broken_links.iter().any(|link| link.node_id == to && link.via.is_empty())

@@ -41,6 +41,8 @@ pub struct NodeMetadata {
     pub wants_lease: bool,
     /// `backup.break_lease` without a storage: the operator has stopped all standbys.
     pub breaks_lease: bool,
+    /// For so many replicas the node has memory and open files.
+    pub replicas_max: u32,
     pub node: state::Node,
     pub placement: everstep_base::config::Placement,
 }
@@ -100,6 +102,7 @@ impl Server {
             lacks_member_file: metadata.names_no_member && self.lacks_member_file.load(Ordering::Relaxed),
             broken_links: self.broken_links(),
             configured_nodes: metadata.configured_nodes,
+            replicas_max: metadata.replicas_max,
             names_no_member: metadata.names_no_member,
             heartbeat_micros: micros(self.groups.config().heartbeat),
             ..self.own_condition()

@@ -1,8 +1,8 @@
-//! Decides when a planned move of a replica may begin: repairs first, a few for each node, and only onto free disk.
+//! Decides when a planned move of a replica may begin: repairs first, a few for each node, and only onto nodes with room.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proto::everstep::admin::v1::{BackupStatus, ClusterStatusResponse, NodeStatus, ShardStatus};
+use proto::everstep::admin::v1::{BackupStatus, ClusterStatusResponse, NodeStatus};
 use statemachine::split::layout;
 use statemachine::state::MemberState;
 
@@ -13,27 +13,44 @@ use crate::{SYSTEM_SHARD, VOTERS_MIN};
 /// How many snapshots a node sends or receives at a time.
 const MOVES_PER_NODE_MAX: usize = 2;
 
-/// The free space of the nodes, and the sizes of the shards that a move would copy. Unknown ones hinder no move.
+/// The room on the nodes, and the sizes of the shards that a move would copy. Unknown ones hinder no move.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct Disks {
     free: BTreeMap<u64, u64>,
+    /// For how many further replicas each node has memory and open files.
+    further: BTreeMap<u64, usize>,
     sizes: BTreeMap<u32, u64>,
 }
 
 impl Disks {
     pub(super) fn of(rows: &Rows, status: &ClusterStatusResponse) -> Self {
-        let known = status.nodes.iter().filter(|node| node.disk_free_bytes > 0);
-        let copied = status.shards.iter().filter(|shard| !rows.is_everywhere(shard.shard));
-        let mut disks = Self {
-            free: known.map(|node| (node.node_id, usable(node))).collect(),
-            sizes: copied.map(|shard| (shard.shard, shard.bytes)).collect(),
-        };
+        let mut disks = Self::now(status, |shard| !rows.is_everywhere(shard));
         arrivals(rows).for_each(|(shard, node)| disks.take(node, shard));
         disks
     }
 
+    /// Leaves out what is still to arrive.
+    fn now(status: &ClusterStatusResponse, is_copied: impl Fn(u32) -> bool) -> Self {
+        let known = status.nodes.iter().filter(|node| node.disk_free_bytes > 0);
+        let copied = status.shards.iter().filter(|shard| is_copied(shard.shard));
+        Self {
+            free: known.map(|node| (node.node_id, usable(node))).collect(),
+            further: status.nodes.iter().map(|node| (node.node_id, further_replicas(node))).collect(),
+            sizes: copied.map(|shard| (shard.shard, shard.bytes)).collect(),
+        }
+    }
+
     pub(super) fn has_room(&self, node: u64, shard: u32) -> bool {
-        self.free.get(&node).zip(self.sizes.get(&shard)).is_none_or(|(free, bytes)| *free >= room_for(*bytes))
+        self.lack(node, shard).is_none()
+    }
+
+    /// Says why a node cannot take a replica of a shard.
+    fn lack(&self, node: u64, shard: u32) -> Option<String> {
+        let bytes = *self.sizes.get(&shard)?;
+        match self.free.get(&node) {
+            Some(free) if *free < room_for(bytes) => Some(no_room(node, shard, bytes)),
+            _ => (self.further.get(&node) == Some(&0)).then(|| too_many_replicas(node)),
+        }
     }
 
     /// Returns the planned replicas that no longer fit onto their nodes.
@@ -42,21 +59,34 @@ impl Disks {
     }
 
     fn take(&mut self, node: u64, shard: u32) {
-        if let Some((free, bytes)) = self.free.get_mut(&node).zip(self.sizes.get(&shard)) {
-            *free = free.saturating_sub(*bytes);
-        }
+        let Some(bytes) = self.sizes.get(&shard) else { return };
+        self.free.entry(node).and_modify(|free| *free = free.saturating_sub(*bytes));
+        self.further.entry(node).and_modify(|count| *count = count.saturating_sub(1));
     }
 
     /// Fails with the reason unless all these replicas fit onto their nodes.
     pub(super) fn check(mut self, replicas: impl IntoIterator<Item = (u32, u64)>) -> Result<(), String> {
-        replicas.into_iter().try_for_each(|(shard, node)| match self.has_room(node, shard) {
-            true => {
-                self.take(node, shard);
-                Ok(())
-            }
-            false => Err(no_room(node, shard, self.sizes[&shard])),
+        replicas.into_iter().try_for_each(|(shard, node)| {
+            self.lack(node, shard).map_or(Ok(()), Err)?;
+            self.take(node, shard);
+            Ok(())
         })
     }
+}
+
+/// Returns for how many further replicas a node has memory and open files.
+pub(super) fn further_replicas(node: &NodeStatus) -> usize {
+    match node.replicas_max {
+        0 => usize::MAX,
+        max => (max as usize).saturating_sub(node.replicas.len()),
+    }
+}
+
+pub(super) fn too_many_replicas(node: u64) -> String {
+    format!(
+        "node {node} lacks the memory or the open files for so many replicas: give it 8 MiB and 72 files (`LimitNOFILE=`) for \
+         each, or add nodes"
+    )
 }
 
 /// Returns a node's free disk space beyond its reserve.
@@ -94,7 +124,7 @@ pub(super) fn log_holders(rows: &Rows, status: &ClusterStatusResponse) -> BTreeM
 
 /// Returns the free space that new files of this size need. Compactions write them a second time.
 pub(super) fn room_for(bytes: u64) -> u64 {
-    bytes.saturating_mul(2)
+    bytes.saturating_mul(2).max(1)
 }
 
 pub(super) fn no_room(node: u64, shard: u32, bytes: u64) -> String {
@@ -103,13 +133,10 @@ pub(super) fn no_room(node: u64, shard: u32, bytes: u64) -> String {
 
 /// Says why a shard lacks a voter, if that is because no other node has room for it.
 pub fn lack_of_room(status: &ClusterStatusResponse) -> Option<String> {
-    let is_short =
-        |shard: &&ShardStatus| shard.shard != SYSTEM_SHARD && shard.settled && shard.voters.len() < VOTERS_MIN;
-    status.shards.iter().filter(is_short).filter(|_| status.replicas_on_voters).find_map(|shard| {
-        let others =
-            status.nodes.iter().filter(|node| node.disk_free_bytes > 0 && !shard.voters.contains(&node.node_id));
-        let best = others.max_by_key(|node| usable(node)).filter(|node| usable(node) < room_for(shard.bytes))?;
-        Some(no_room(best.node_id, shard.shard, shard.bytes))
+    let disks = Disks::now(status, |shard| shard != SYSTEM_SHARD && status.replicas_on_voters);
+    status.shards.iter().filter(|shard| shard.settled && shard.voters.len() < VOTERS_MIN).find_map(|shard| {
+        let others = status.nodes.iter().filter(|node| node.up && !shard.voters.contains(&node.node_id));
+        others.map(|node| disks.lack(node.node_id, shard.shard)).collect::<Option<Vec<_>>>()?.pop()
     })
 }
 

@@ -15,6 +15,7 @@ use tokio::time::{sleep, timeout_at, Instant};
 use super::plan::{plan, PlanInput};
 use super::rows::{voters_of, Rows};
 use super::{pacing, splits};
+use crate::health::liveness;
 use crate::{Server, Target, SYSTEM_SHARD};
 
 /// Interval at which the planner checks whether this node has become the leader. Row changes also wake the planner.
@@ -78,7 +79,10 @@ fn next(server: &Server, rows: &Rows) -> Option<Kind> {
         None => status.shards.iter().find(|seen| seen.shard == shard).map(|seen| seen.voters.iter().copied().collect()),
     };
     let leaders = rows.shards().into_iter().filter_map(|shard| Some((shard, server.directory.leader_of(shard)?)));
-    let (up, down) = (server.up_nodes(), server.alarms.borrow().down_for(server.metadata.placement.replace_after));
+    let down_for = |time| server.alarms.borrow().down_for(time);
+    // A full disk does not heal by waiting, as a node that restarts does.
+    let full = &down_for(Duration::ZERO) & &liveness::full(&status);
+    let (up, down) = (server.up_nodes(), &down_for(server.metadata.placement.replace_after) | &full);
     let input = PlanInput {
         dead: &down - &up,
         disks: pacing::Disks::of(rows, &status),

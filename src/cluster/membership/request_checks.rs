@@ -10,7 +10,7 @@ use statemachine::state::{MemberState, Survival};
 use super::pacing::Disks;
 use super::plan::{plan, PlanInput};
 use super::Rows;
-use crate::health::liveness::{connected, reaches, takes_entries, up};
+use crate::health::liveness::{connected, full, reaches, takes_entries, up};
 use crate::health::problems::shard_name as name;
 
 /// Reason why a request is refused.
@@ -48,7 +48,8 @@ pub(crate) fn removal(
             )));
         }
         if !up.contains(&new) {
-            return Err(Objection::WhileDown(format!("node {new} is down: it cannot take the place of node {node}")));
+            let state = if full(status).contains(&new) { "has a full disk" } else { "is down" };
+            return Err(Objection::WhileDown(format!("node {new} {state}: it cannot take the place of node {node}")));
         }
     }
     let mut plan_input = rows.plan_input(BTreeMap::new(), up.clone());
@@ -91,7 +92,8 @@ pub(crate) fn removal(
 
 /// Fails unless the other nodes have the disk space for a node's replicas.
 fn room_without(rows: &Rows, status: &ClusterStatusResponse, input: &PlanInput, node: u64) -> Result<(), String> {
-    let (disks, input) = (Disks::of(rows, status), PlanInput { defers_balance: true, ..input.clone() });
+    let (disks, up) = (Disks::of(rows, status), &input.up | &full(status));
+    let input = PlanInput { defers_balance: true, up, ..input.clone() };
     let within_room = plan(&PlanInput { disks: disks.clone(), ..input.clone() });
     let own = plan(&input).into_iter().filter(|(shard, _)| input.voters_now[shard].contains(&node));
     let replicas = own.flat_map(|(shard, anywhere)| {
@@ -271,6 +273,17 @@ mod tests {
             may_go(|first| first.broken_links.push(BrokenLink { node_id: 2, via: vec![3] })),
             [true, true, false]
         );
+    }
+
+    #[test]
+    fn a_removal_needs_room_although_the_only_spare_is_full() {
+        let mut status = status(&[1, 2, 3, 4]);
+        (status.nodes[3].disk_full, status.nodes[3].disk_free_bytes, status.nodes[3].disk_reserve_bytes) = (true, 1, 2);
+        status.shards.push(proto::everstep::admin::v1::ShardStatus { shard: 1, ..Default::default() });
+        let rows = Rows { replicas_on_voters: true, ..rows(4) };
+        let refused = |by| removal(&rows, &status, 1, by).expect_err("two copies would be left").why();
+        assert!(refused(None).starts_with("node 4 lacks"), "{}", refused(None));
+        assert!(refused(Some(4)).starts_with("node 4 has a full disk"));
     }
 
     #[test]

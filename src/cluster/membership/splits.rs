@@ -3,12 +3,13 @@
 //! The system shard's leader plans a split. The parent's leader retires it, and switches the slot map. Each node then clones its
 //! replica of the parent (`replicas`). The parent is dropped once its children run, and the backup has its last entry.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use everstep_base::periodic;
 use everstep_raft::Group;
-use proto::everstep::admin::v1::ClusterStatusResponse;
+use proto::everstep::admin::v1::{ClusterStatusResponse, NodeStatus};
 use statemachine::op::change_shards::Step;
 use statemachine::op::op::Kind;
 use statemachine::op::ChangeShards;
@@ -59,8 +60,9 @@ pub(crate) fn to_come(status: &ClusterStatusResponse, wanted: u32) -> impl Itera
     status.planned_split.clone().into_iter().chain(layout::splits_towards(ranges, wanted))
 }
 
-/// Returns why a shard cannot be split now.
-pub(crate) fn obstacle(status: &ClusterStatusResponse, parent: u32) -> Option<String> {
+/// Returns why a split cannot be made now.
+pub(crate) fn obstacle(status: &ClusterStatusResponse, split: &Split) -> Option<String> {
+    let parent = split.parent;
     if failover::following(status).is_some() {
         return Some("this cluster is a standby, and splits its shards when its primary does".into());
     }
@@ -76,7 +78,24 @@ pub(crate) fn obstacle(status: &ClusterStatusResponse, parent: u32) -> Option<St
     let mut replicas = status.nodes.iter().flat_map(|node| node.replicas.iter().map(move |replica| (node, replica)));
     let short = replicas
         .find(|(node, replica)| replica.shard == parent && pacing::usable(node) < pacing::room_for(replica.bytes));
-    short.map(|(node, replica)| pacing::no_room(node.node_id, parent, replica.bytes)).or_else(|| failing_backup(status))
+    let short = short.map(|(node, replica)| pacing::no_room(node.node_id, parent, replica.bytes));
+    short.or_else(|| overcrowded(status, std::slice::from_ref(split))).or_else(|| failing_backup(status))
+}
+
+/// Names a node that these splits would give too many replicas. A parent's nodes get all its children, before they drop it.
+pub(crate) fn overcrowded(status: &ClusterStatusResponse, splits: &[Split]) -> Option<String> {
+    let is_overcrowded = |node: &&NodeStatus| {
+        let mut own = BTreeSet::from_iter(node.replicas.iter().map(|replica| replica.shard));
+        let max = own.len().saturating_add(pacing::further_replicas(node));
+        splits.iter().any(|split| {
+            if !own.remove(&split.parent) {
+                return false;
+            }
+            own.extend(split.children.iter().map(|child| child.shard));
+            own.len() >= max
+        })
+    };
+    status.nodes.iter().find(is_overcrowded).map(|node| pacing::too_many_replicas(node.node_id))
 }
 
 fn failing_backup(status: &ClusterStatusResponse) -> Option<String> {
@@ -95,7 +114,7 @@ pub(super) fn is_under_way(status: &ClusterStatusResponse) -> bool {
             status.nodes.iter().flat_map(|node| &node.replicas).all(|replica| replica.shard != child.shard)
         });
     // A split that waits may need the disk space that moves would free.
-    let is_due = status.planned_split.as_ref().is_some_and(|split| obstacle(status, split.parent).is_none());
+    let is_due = status.planned_split.as_ref().is_some_and(|split| obstacle(status, split).is_none());
     is_cleaning || is_new || is_due || (!status.retired_shards.is_empty() && failing_backup(status).is_none())
 }
 
@@ -108,9 +127,9 @@ pub fn describe(split: &Split) -> String {
 pub fn progress(status: &ClusterStatusResponse) -> Option<String> {
     let (what, why) = match status.retired_shards.first() {
         Some(parent) => (format!("shard {} is split, and about to be dropped", parent.shard), failing_backup(status)),
-        None => to_come(status, status.wanted_shards)
-            .next()
-            .map(|split| (describe(&split), obstacle(status, split.parent)))?,
+        None => {
+            to_come(status, status.wanted_shards).next().map(|split| (describe(&split), obstacle(status, &split)))?
+        }
     };
     let (now, why) = (shard_count(status), why.map(|why| format!("; this waits, because {why}")).unwrap_or_default());
     let goal = status.wanted_shards.max(planned_count(status));
@@ -163,7 +182,7 @@ pub(super) fn next_op(server: &Server, rows: &Rows, status: &ClusterStatusRespon
     let split = layout::splits_towards(rows.ranges.clone(), rows.wanted_shards)
         .next()
         .filter(|_| rows.planned_split.is_none())?;
-    obstacle(status, split.parent).is_none().then(|| op(Step::Plan(split)))
+    obstacle(status, &split).is_none().then(|| op(Step::Plan(split)))
 }
 
 /// Does the part of a parent's replicas in each split. Runs until dropped.
@@ -206,7 +225,7 @@ async fn retire(server: &Server, group: &Group) -> anyhow::Result<()> {
     {
         let (status, has_slots) = (group.status(), tables::shard_row(&group.read_view())?.access.slots.is_some());
         let are_all_ready = status.voters.difference(&server.up_to_date_followers(&status)).count() == 1;
-        if has_slots && are_all_ready && obstacle(&server.latest_status(), shard).is_none() {
+        if has_slots && are_all_ready && obstacle(&server.latest_status(), &split).is_none() {
             let _paused = group.outbound.pause().await;
             server.router.commit(shard, Kind::RetireShard(split), Instant::now() + TIMEOUT).await?;
         }
@@ -216,7 +235,7 @@ async fn retire(server: &Server, group: &Group) -> anyhow::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use proto::everstep::admin::v1::{BackupStatus, NodeStatus, ReplicaStatus, ShardStatus};
+    use proto::everstep::admin::v1::{BackupStatus, ReplicaStatus, ShardStatus};
 
     use super::*;
 
@@ -236,20 +255,32 @@ mod tests {
 
     #[test]
     fn a_split_that_cannot_work_has_a_reason() {
+        let first = to_come(&healthy(3), 12).find(|split| split.parent == 1).expect("each shard is split");
         let names = |reason: &str, change: fn(&mut ClusterStatusResponse)| {
             let mut status = healthy(3);
             change(&mut status);
-            let found = obstacle(&status, 1).unwrap_or_default();
+            let found = obstacle(&status, &first).unwrap_or_default();
             assert!(found.contains(reason), "{found:?} lacks {reason:?}");
         };
-        assert_eq!(obstacle(&healthy(3), 1), None);
+        assert_eq!(obstacle(&healthy(3), &first), None);
         names("node 2", |status| status.nodes[1].up = false);
         names("node 3", |status| status.nodes[2].disk_free_bytes = 1 << 20);
+        names("node 2 lacks the memory", |status| status.nodes[1].replicas_max = 4);
         names("quarantined", |status| status.quarantined_count = 1);
         names("only reads", |status| status.sealed = true);
         names("denied", |status| {
             status.nodes[0].backup = Some(BackupStatus { error: "denied".into(), ..Default::default() })
         });
+    }
+
+    #[test]
+    fn a_node_must_bear_the_children_of_children_too() {
+        let is_refused = |replicas_max| {
+            let mut status = healthy(3);
+            status.nodes[0].replicas_max = replicas_max;
+            overcrowded(&status, &Vec::from_iter(to_come(&status, 48))).is_some()
+        };
+        assert_eq!([16, 17].map(is_refused), [true, false], "16 shards come from shard 1, beside the last parent");
     }
 
     #[test]

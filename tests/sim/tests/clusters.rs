@@ -96,6 +96,7 @@ fn a_promotion_needs_a_seal_that_still_holds() {
     for seed in ["58", "68", "78"] {
         passes(&[seed], "promotions");
     }
+    passes(&["38"], "faults");
 }
 
 #[test]
@@ -116,6 +117,16 @@ fn a_backup_restores_the_moments_of_a_split() {
 #[test]
 fn a_node_without_room_stops_no_restored_cluster() {
     passes(&["1000014"], "faults");
+}
+
+#[test]
+fn new_nodes_relieve_full_disks() {
+    passes(&["1000024"], "additions");
+}
+
+#[test]
+fn a_backlog_lacks_no_shard() {
+    passes(&["1000034"], "faults");
 }
 
 #[test]

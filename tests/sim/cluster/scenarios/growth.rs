@@ -8,6 +8,7 @@ use everstep_storage::{LogStore, ReplicaDirectory, Resources, FIRST_ENTRY};
 use proto::everstep::admin::v1::{
     ClusterStatusResponse, RemoveNodeRequest, ReplicaStatus, SetReplicasRequest, SplitShardsRequest, Survey,
 };
+use proto::temporal::api::workflowservice::v1::DescribeTaskQueueRequest;
 use statemachine::state::Replicas;
 use statemachine::testing::harness::START;
 use tokio::time::sleep;
@@ -15,9 +16,10 @@ use tokio::time::sleep;
 use super::failover::{self, CLOCK_ERROR};
 use super::mishaps::{backup_catches_up, episode};
 use crate::faults::{self, DiskFault, Fault, LinkFault};
-use crate::load::Load;
+use crate::load::{self, Load};
 use crate::operator::{admin, bring_up, eventually, seconds, status, within};
 use crate::site::Site;
+use crate::workers::{client, queue, NAMESPACE};
 use crate::world::{self, percent, pick, require};
 use crate::{checks, machines};
 
@@ -201,6 +203,37 @@ pub async fn restored_node_is_joined_without_room() {
     require(said.iter().any(|it| it.contains("of free disk")), "truth", || format!("the problems are {said:?}"));
     faults::heal();
     come_to_rest(&restored).await;
+}
+
+/// New nodes relieve a cluster whose disks are all full.
+pub async fn full_cluster_grows() {
+    let mut site = Site::new(1..=3, None).with_one_shard();
+    bring_up(&site).await;
+    faults::inject([1, 2, 3].map(|node| Fault::Disk(node, DiskFault::Full { percent_of_reserve: 90 }))).await;
+    add_nodes(&mut site, 3).await;
+    eventually(30, "progress", async || {
+        let voters = status(4).await?.shards.pop().unwrap_or_default().voters;
+        (voters == [4, 5, 6]).then_some(()).ok_or_else(|| format!("the voters are {voters:?}"))
+    })
+    .await;
+    require(failover::writes(&site).await, "progress", || "the grown cluster takes no start".into());
+}
+
+/// A backlog is whole or an error, also while a shard has no quorum.
+pub async fn backlog_without_a_shard() {
+    let site = Site::new(1..=5, None).with_one_shard();
+    let voters = come_to_rest(&site).await.shards.pop().expect("there are shards").voters;
+    let node = site.nodes.iter().copied().find(|node| !voters.contains(node)).expect("three of five are voters");
+    load::start_order(client(node), "order", "nobody").await.expect("all works");
+    let backlog = async || {
+        let (namespace, task_queue) = (NAMESPACE.into(), queue("nobody"));
+        let request = DescribeTaskQueueRequest { namespace, task_queue, report_stats: true, ..Default::default() };
+        within(10, client(node).describe_task_queue(request)).await.ok()?.stats.map(|it| it.approximate_backlog_count)
+    };
+    require(backlog().await == Some(1), "truth", || "the backlog is wrong".into());
+    faults::inject(voters[..2].iter().copied().map(faults::crash)).await;
+    seconds(5).await;
+    require(backlog().await.is_none_or(|tasks| tasks == 1), "truth", || "the backlog lacks a shard".into());
 }
 
 pub async fn with_a_standby() {
