@@ -84,6 +84,8 @@ pub struct Group {
     /// True while this leader sends no heartbeats, because no quorum has answered them.
     pub(super) is_stepping_down: AtomicBool,
     pub(super) may_lead: AtomicBool,
+    /// True while this node's health checks reach no quorum of the voters.
+    pub(super) is_cut_off: AtomicBool,
     pub(super) slow_voters: SlowVoters,
     pub outbound: OutboundRequests,
     pub(super) recent_commits: RecentCommits,
@@ -188,6 +190,9 @@ impl Group {
     }
 
     async fn write(&self, term: Option<u64>, command: Command) -> Result<Written, ProposeError> {
+        if self.must_be_silent() {
+            return Err(ProposeError::NotLeader { leader: None });
+        }
         let (responder, written) = ProgressResponder::complete_only();
         let mut write = self.raft.write(command).responder(responder);
         if let Some(term) = term {
@@ -195,6 +200,12 @@ impl Group {
         }
         write.await.map_err(unknown)?;
         written.await.map_err(unknown)
+    }
+
+    /// Returns whether this is a leader that steps down. New entries and read barriers would keep its followers from an election,
+    /// as heartbeats do.
+    fn must_be_silent(&self) -> bool {
+        self.is_stepping_down.load(Ordering::Relaxed) && self.is_leader()
     }
 
     /// Returns the leader to try instead. A leader that refuses because it has no quorum does not name itself.
@@ -210,8 +221,7 @@ impl Group {
             // Planted bug: a node that believes it leads answers without a quorum.
             return Ok(self.applied.borrow().map_or(0, |applied| applied.index));
         }
-        // A leader that is stepping down must send no heartbeats, and ReadIndex would send some.
-        if self.is_stepping_down.load(Ordering::Relaxed) && self.is_leader() {
+        if self.must_be_silent() {
             return Err(ReadError::NotLeader { leader: None });
         }
         let read = self.raft.get_read_linearizer(ReadPolicy::ReadIndex);
@@ -314,6 +324,11 @@ impl Group {
     /// one. Unlike a transfer, this needs nothing from its disk.
     pub fn allow_leading(&self, is_allowed: bool) {
         self.may_lead.store(is_allowed, Ordering::Relaxed);
+    }
+
+    /// Makes a leader act as if no quorum answered it. Over a slow link, Raft's messages may still arrive when no call does.
+    pub fn set_cut_off(&self, is_cut_off: bool) {
+        self.is_cut_off.store(is_cut_off, Ordering::Relaxed);
     }
 
     pub fn may_lead(&self) -> bool {

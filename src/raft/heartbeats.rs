@@ -36,7 +36,9 @@ pub(super) async fn run(group: Weak<Group>, start: Instant, interval: Duration) 
         let leads = group.is_leader();
         let ticks = !leads && !follows && group.may_lead();
         group.raft.runtime_config().tick(ticks);
-        unanswered = if leads && !status::has_quorum(&group, group.config.election_max) { unanswered + 1 } else { 0 };
+        let is_answered =
+            || !group.is_cut_off.load(Ordering::Relaxed) && status::has_quorum(&group, group.config.election_max);
+        unanswered = if leads && !is_answered() { unanswered + 1 } else { 0 };
         let steps_down = is_silent(interval.saturating_mul(unanswered), group.config.election_max);
         if steps_down && !group.is_stepping_down.load(Ordering::Relaxed) {
             tracing::debug!(shard = group.shard, "stepping down: no quorum answers this leader in time");

@@ -13,7 +13,7 @@ use everstep_base::quorum::has_quorum;
 use everstep_storage::DiskState;
 use proto::everstep::admin::v1::DiskSpeed;
 
-use super::liveness::{connected, reaches, takes_entries, votes_in_time};
+use super::liveness::{connected, is_silent, reaches, takes_entries, votes_in_time};
 use crate::Server;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -26,13 +26,16 @@ pub(super) async fn run(server: Arc<Server>) {
         let is_stalled = server.groups.disk_speed() == DiskSpeed::Stalled;
         metrics::gauge!("everstep_disk_stalled").set(u8::from(is_stalled));
         let is_unfit = is_stalled || server.groups.disk() == DiskState::Full;
-        let (fit, silent) = (fit_nodes(&server), server.alarms.borrow().silent_nodes());
+        let (fit, mut silent) = (fit_nodes(&server), server.alarms.borrow().silent_nodes());
+        // An alarm outlasts a node's return by up to one round.
+        silent
+            .retain(|node| server.links.latest(*node).is_none_or(|its| is_silent(&its, server.directory.this_node())));
         for group in server.groups.groups() {
-            let must_step_aside = (is_unfit || !silent.is_empty()) && {
-                let voters = group.status().voters;
-                has_quorum(&voters, &fit) && (is_unfit || !has_quorum(&voters, &(&voters - &silent)))
-            };
-            group.allow_leading(!must_step_aside);
+            let voters = || group.status().voters;
+            let is_cut_off = !silent.is_empty() && !has_quorum(&voters(), &(&voters() - &silent));
+            // A leader that is cut off may not know that the others are fit, so it also pauses to let them try.
+            group.set_cut_off(is_cut_off);
+            group.allow_leading(!((is_unfit || is_cut_off) && has_quorum(&voters(), &fit)));
         }
         let has_withdrawn = is_unfit && !fit.is_empty();
         server

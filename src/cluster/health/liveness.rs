@@ -50,6 +50,11 @@ pub(crate) fn reaches(from: &NodeStatus, to: u64) -> bool {
     !from.broken_links.iter().any(|link| link.node_id == to && link.via.is_empty())
 }
 
+/// Returns whether a node does not answer this one, or cannot call it.
+pub(crate) fn is_silent(node: &NodeStatus, this_node: u64) -> bool {
+    !responds(node) || !reaches(node, this_node)
+}
+
 /// Returns whether a node can call another one directly.
 pub(crate) fn has_link(from: &NodeStatus, to: u64) -> bool {
     !from.broken_links.iter().any(|link| link.node_id == to)

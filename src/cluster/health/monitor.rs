@@ -9,7 +9,7 @@ use proto::everstep::admin::v1::{ClusterStatusResponse, NodeStatus};
 use tokio::time::sleep_until;
 
 use super::alarms::Alarm;
-use super::liveness::{is_up, reaches, responds};
+use super::liveness::{is_silent, is_up};
 use super::{links, survival};
 use crate::Server;
 
@@ -50,7 +50,7 @@ pub(super) async fn run(server: Arc<Server>) {
 fn find_alarms(server: &Server, own: &NodeStatus, others: &[NodeStatus]) -> BTreeSet<Alarm> {
     let mut found = BTreeSet::new();
     for node in others.iter().chain([own]) {
-        let (id, is_silent) = (node.node_id, !responds(node) || !reaches(node, own.node_id));
+        let (id, is_silent) = (node.node_id, is_silent(node, own.node_id));
         found.extend(is_silent.then_some(Alarm::SilentNode(id)));
         found.extend((is_silent || !is_up(node)).then_some(Alarm::DownNode(id)));
         found.extend((!is_silent && server.is_far(id)).then_some(Alarm::FarNode(id)));

@@ -33,6 +33,11 @@ fn a_slow_link_is_relayed() {
 }
 
 #[test]
+fn a_leader_behind_a_slow_link_is_replaced() {
+    passes(&["35"], "orders");
+}
+
+#[test]
 fn an_emptied_disk_loses_nothing() {
     passes(&["6"], "signals");
 }

@@ -83,6 +83,20 @@ pub async fn slow_link_in_the_only_majority() {
     checks::safety(&site, &load).await;
 }
 
+/// A leader loses one follower. Its link to the other is too slow for calls, but just quick enough for Raft.
+pub async fn slow_link_of_a_leader(millis: u64) {
+    let site = Site::new(1..=3, None).with_one_shard().with_round_trip(Duration::from_millis(500));
+    bring_up(&site).await;
+    let load = Load::start(&site.nodes, 1000);
+    seconds(5).await;
+    let leader = checks::shards(&site).await.pop().expect("there are shards").leader;
+    let (slow, lost) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let lose = |from, to| Fault::Link(from, to, LinkFault::LosesPackets);
+    faults::inject([Fault::Link(leader, slow, LinkFault::Slow(millis)), lose(leader, lost), lose(lost, leader)]).await;
+    seconds(GRACE).await;
+    checks::workflows_finish(&site, &load, "progress").await;
+}
+
 /// Faults meet workers that are so busy that nodes prefetch their tasks, and start them ahead.
 pub async fn busy_workers() {
     let site = Site::new(1..=3, None);

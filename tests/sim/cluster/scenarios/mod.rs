@@ -63,6 +63,7 @@ pub async fn of_seed(seed: u64) {
         2 | 3 => mishaps::run(&[25], hides_replicas).await,
         4 => mishaps::run(&[4, 60, 400], hides_replicas).await,
         5 if seed % 100 == 15 => mishaps::slow_link_in_the_only_majority().await,
+        5 if seed % 100 == 35 => mishaps::slow_link_of_a_leader(1800 + seed / 100 % 5 * 100).await,
         5 => mishaps::slow_disks_everywhere().await,
         6 if seed % 50 == 46 => lost_disks::emptied_first_node().await,
         6 if seed % 100 == 56 => lost_disks::recovered_first_node().await,
