@@ -84,8 +84,8 @@ pub struct Group {
     /// True while this leader sends no heartbeats, because no quorum has answered them.
     pub(super) is_stepping_down: AtomicBool,
     pub(super) may_lead: AtomicBool,
-    /// True while this node's health checks reach no quorum of the voters.
-    pub(super) is_cut_off: AtomicBool,
+    /// Set by [`Group::pause_leading`], until the heartbeat timer has begun that pause.
+    pub(super) wants_pause: AtomicBool,
     pub(super) slow_voters: SlowVoters,
     pub outbound: OutboundRequests,
     pub(super) recent_commits: RecentCommits,
@@ -326,9 +326,9 @@ impl Group {
         self.may_lead.store(is_allowed, Ordering::Relaxed);
     }
 
-    /// Makes a leader act as if no quorum answered it. Over a slow link, Raft's messages may still arrive when no call does.
-    pub fn set_cut_off(&self, is_cut_off: bool) {
-        self.is_cut_off.store(is_cut_off, Ordering::Relaxed);
+    /// Makes a leader fall silent for long enough that the other voters elect one of themselves, if they can.
+    pub fn pause_leading(&self) {
+        self.wants_pause.store(true, Ordering::Relaxed);
     }
 
     pub fn may_lead(&self) -> bool {

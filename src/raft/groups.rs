@@ -228,7 +228,7 @@ impl Groups {
             log_hold: Default::default(),
             unwanted_log: AtomicU64::new(0),
             is_stepping_down: AtomicBool::new(false),
-            is_cut_off: AtomicBool::new(false),
+            wants_pause: AtomicBool::new(false),
             may_lead: AtomicBool::new(true),
             slow_voters: Default::default(),
             outbound: Default::default(),

@@ -19,14 +19,14 @@ use super::{status, Group};
 
 /// Length of a leader's heartbeat pause after it loses its quorum, in multiples of `raft.election_max`: enough for two
 /// elections. If no other node wins, the leader resumes its heartbeats for the same length of time.
-const PAUSE: u128 = 4;
+const PAUSE: u32 = 4;
 
 /// Runs a group's heartbeat timer until the group ends. Groups with the same `start` send their heartbeats together.
 pub(super) async fn run(group: Weak<Group>, start: Instant, interval: Duration) {
     let mut rounds = interval_at(start, interval);
     rounds.set_missed_tick_behavior(MissedTickBehavior::Skip);
     // Time without a quorum is counted in heartbeat rounds, so that a pause of this process does not count.
-    let mut unanswered = 0;
+    let (mut unanswered, mut paused_until) = (0, None);
     loop {
         rounds.tick().await;
         let Some(group) = group.upgrade() else { return };
@@ -36,10 +36,13 @@ pub(super) async fn run(group: Weak<Group>, start: Instant, interval: Duration) 
         let leads = group.is_leader();
         let ticks = !leads && !follows && group.may_lead();
         group.raft.runtime_config().tick(ticks);
-        let is_answered =
-            || !group.is_cut_off.load(Ordering::Relaxed) && status::has_quorum(&group, group.config.election_max);
-        unanswered = if leads && !is_answered() { unanswered + 1 } else { 0 };
-        let steps_down = is_silent(interval.saturating_mul(unanswered), group.config.election_max);
+        unanswered = if leads && !status::has_quorum(&group, group.config.election_max) { unanswered + 1 } else { 0 };
+        if group.wants_pause.swap(false, Ordering::Relaxed) {
+            paused_until = Some(Instant::now() + group.config.election_max * PAUSE);
+        }
+        paused_until = paused_until.filter(|end| leads && Instant::now() < *end);
+        let steps_down =
+            paused_until.is_some() || is_silent(interval.saturating_mul(unanswered), group.config.election_max);
         if steps_down && !group.is_stepping_down.load(Ordering::Relaxed) {
             tracing::debug!(shard = group.shard, "stepping down: no quorum answers this leader in time");
         }
@@ -66,5 +69,5 @@ pub(super) async fn run(group: Weak<Group>, start: Instant, interval: Duration) 
 /// after one `election_max`; pauses and retries then alternate.
 fn is_silent(without_lease: Duration, election_max: Duration) -> bool {
     let timeouts = without_lease.as_nanos() / election_max.as_nanos().max(1);
-    timeouts.checked_sub(1).is_some_and(|timeouts| (timeouts / PAUSE).is_multiple_of(2))
+    timeouts.checked_sub(1).is_some_and(|timeouts| (timeouts / u128::from(PAUSE)).is_multiple_of(2))
 }

@@ -12,15 +12,18 @@ use everstep_base::periodic;
 use everstep_base::quorum::has_quorum;
 use everstep_storage::DiskState;
 use proto::everstep::admin::v1::DiskSpeed;
+use tokio::time::Instant;
 
 use super::liveness::{connected, is_silent, reaches, takes_entries, votes_in_time};
 use crate::Server;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Least time between the pauses of a leader that no quorum answers, because they gain nothing if all nodes are slow.
+const PAUSE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Runs until dropped.
 pub(super) async fn run(server: Arc<Server>) {
-    let mut was_stalled = false;
+    let (mut was_stalled, mut last_pause) = (false, None);
     loop {
         periodic::wait(CHECK_INTERVAL).await;
         let is_stalled = server.groups.disk_speed() == DiskSpeed::Stalled;
@@ -30,11 +33,15 @@ pub(super) async fn run(server: Arc<Server>) {
         // An alarm outlasts a node's return by up to one round.
         silent
             .retain(|node| server.links.latest(*node).is_none_or(|its| is_silent(&its, server.directory.this_node())));
+        let may_pause = last_pause.is_none_or(|last: Instant| last.elapsed() >= PAUSE_INTERVAL);
         for group in server.groups.groups() {
             let voters = || group.status().voters;
             let is_cut_off = !silent.is_empty() && !has_quorum(&voters(), &(&voters() - &silent));
-            // A leader that is cut off may not know that the others are fit, so it also pauses to let them try.
-            group.set_cut_off(is_cut_off);
+            // Over a slow link, Raft's messages still arrive when no call does. Only a pause shows whether the others can do better.
+            if is_cut_off && may_pause && group.is_leader() {
+                group.pause_leading();
+                last_pause = Some(Instant::now());
+            }
             group.allow_leading(!((is_unfit || is_cut_off) && has_quorum(&voters(), &fit)));
         }
         let has_withdrawn = is_unfit && !fit.is_empty();
