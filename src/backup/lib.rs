@@ -47,7 +47,7 @@ pub use encryption::{open, open_existing, source_keys, Storages};
 pub use everstep_objectstore::{Keys, Storage};
 pub use prune::{delete, prune, Pruned};
 pub use ranges::{format_time, TimeRange};
-pub use restore::{restore, RestoreOptions, Restored};
+pub use restore::{describe_successor, restore, RestoreOptions, Restored};
 pub use source::Source;
 pub use spread::rebuild_own_shards;
 pub use standby::{claim_for_recovery, follow, Fence, Succeeded, Switch};

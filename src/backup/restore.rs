@@ -12,13 +12,14 @@ use everstep_base::{blocking, boxed};
 use everstep_raft::{Command, Rebuild, StoppedNode};
 use everstep_storage::{RestoringDirectory, StorageConfig};
 use proto::Message;
+use statemachine::access::RECOVERED;
 use statemachine::op::op::Kind;
 use statemachine::standby::{self, Begin, Primary};
 use statemachine::{op, state, tables, Format};
 
 use super::catalog::only_one;
 use super::rebuild::rebuild;
-use super::standby::claims::Claims;
+use super::standby::claims::{Claims, Standbys};
 use super::{format_time, stored_clusters, Problem, Storage, StoredCluster};
 
 const UNTOLD: &str = "the standbys of this cluster cannot be told of the restore, so one could be promoted beside it. Restore with \
@@ -52,7 +53,7 @@ pub struct Restored {
     pub uuid: String,
     /// Damaged objects that the restore could do without.
     pub damaged: Vec<Problem>,
-    /// The UUID of a standby that has taken the original cluster's place, or why that is unknown.
+    /// The UUID of a standby that has taken the original cluster's place, or [`RECOVERED`]; or why that is unknown.
     pub successor: anyhow::Result<Option<String>>,
     /// Whether the original cluster's standbys, if it has any, could be told of the restore.
     pub recorded: anyhow::Result<()>,
@@ -84,12 +85,7 @@ pub async fn restore(storage: &Storage, options: RestoreOptions<'_>, config: &Co
         (Claims { storage, primary: &primary }, accepts_writes && !simulation::omits(Safeguard::RestoreRecord));
     // This look only spares the download.
     let before = claims.standbys().await.ok();
-    ensure!(
-        !(resumes && before.as_ref().is_some_and(|found| found.is_recovered)),
-        "this cluster was recovered, and goes on with a new UUID: restore that backup. To run this older state beside it, name \
-         the moment with --to"
-    );
-    refuse_successor(before.as_ref().and_then(|found| found.successor.as_ref()).filter(|_| resumes))?;
+    refuse_successor(before.as_ref().and_then(Standbys::taken_by).filter(|_| resumes))?;
     let directory = blocking::in_place(|| RestoringDirectory::create(&config.data_dir))?;
     if must_tell && !options.ignore_standbys && before.is_some_and(|found| found.has_standby) {
         claims.check_writable().await.context(UNTOLD)?;
@@ -107,7 +103,7 @@ pub async fn restore(storage: &Storage, options: RestoreOptions<'_>, config: &Co
         blocking::in_place(|| replica.finish())?;
     }
     let (successor, recorded) = match claims.standbys().await {
-        Ok(found) if !found.has_standby || found.successor.is_some() => (Ok(found.successor), Ok(())),
+        Ok(found) if !found.has_standby || found.taken_by().is_some() => (Ok(found.taken_by()), Ok(())),
         found if !must_tell => (found.map(|_| None), Ok(())),
         found => match claims.record_restore(&uuid).await {
             Ok(successor) => (Ok(successor), Ok(())),
@@ -115,7 +111,7 @@ pub async fn restore(storage: &Storage, options: RestoreOptions<'_>, config: &Co
             Err(error) => return Err(error.context(UNTOLD)),
         },
     };
-    refuse_successor(successor.as_ref().ok().and_then(Option::as_ref).filter(|_| resumes))?;
+    refuse_successor(successor.as_ref().ok().cloned().flatten().filter(|_| resumes))?;
     blocking::in_place(|| {
         node.close();
         directory.finish()
@@ -123,12 +119,21 @@ pub async fn restore(storage: &Storage, options: RestoreOptions<'_>, config: &Co
     Ok(Restored { moment, cluster_id: cluster.cluster_id, uuid: cluster.uuid, damaged, successor, recorded })
 }
 
-fn refuse_successor(successor: Option<&String>) -> anyhow::Result<()> {
+fn refuse_successor(successor: Option<String>) -> anyhow::Result<()> {
     let Some(successor) = successor else { return Ok(()) };
     bail!(
-        "a standby ({successor}) took this cluster's place, and has the later writes: restore its backup, or create a standby \
-         from it. To run this older state beside it, name the moment with --to"
+        "{}, and has the later writes: restore its backup, or create a standby from it. If it has none, or to run this older \
+         state beside it, name the moment with --to",
+        describe_successor(&successor)
     )
+}
+
+/// Says who has taken a cluster's place, for [`Restored::successor`].
+pub fn describe_successor(successor: &str) -> String {
+    match successor {
+        RECOVERED => "a recovered cluster took this cluster's place".into(),
+        uuid => format!("a standby ({uuid}) took this cluster's place"),
+    }
 }
 
 /// Rebuilds a shard as of a moment, for a new cluster. Damaged objects move from `cluster` to `damaged`.

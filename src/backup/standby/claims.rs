@@ -5,8 +5,8 @@
 //! `recovered`. The primary watches all claims, and seals itself if a standby has one, or if it was recovered.
 //!
 //! A restore cannot make a claim, because it may be only a drill. It leaves an object `restores/<new UUID>`, which keeps
-//! standbys from being promoted unless the primary's backup goes on. A restore and a promotion each write before they look,
-//! so at least one of them sees the other.
+//! standbys from being promoted unless the primary's backup goes on. Restores, promotions and recoveries write before they
+//! look, so of two at once, at least one sees the other.
 //!
 //! Claims are never encrypted, so a node with a wrong key, or with none, is fenced like any other.
 
@@ -76,9 +76,16 @@ pub(crate) struct Standbys {
     pub(crate) has_standby: bool,
     pub(super) has_lease: bool,
     /// Some of the primary's nodes go on as a cluster with a new UUID.
-    pub(crate) is_recovered: bool,
+    pub(super) is_recovered: bool,
     /// The UUID of one that was promoted.
     pub(crate) successor: Option<String>,
+}
+
+impl Standbys {
+    /// Returns the UUID of a standby that was promoted, or [`RECOVERED`].
+    pub(crate) fn taken_by(&self) -> Option<String> {
+        self.successor.clone().or_else(|| self.is_recovered.then(|| RECOVERED.into()))
+    }
 }
 
 /// The claims of one primary.
@@ -138,18 +145,16 @@ impl Claims<'_> {
     /// Like `rival`, but counts only the restores `before` a time.
     pub(super) async fn rival_before(&self, own: Option<&Claim>, before: i64) -> anyhow::Result<Option<Succeeded>> {
         let (taken, restored) = tokio::try_join!(self.taken(), self.restored(before))?;
-        // A recovery that one survivor has begun must be able to end.
-        let is_recovering = own.is_some_and(|own| *own == Claim::Recovered && taken.iter().any(|(_, it)| it == own));
         let rival = taken.into_iter().find(|(_, claim)| Some(claim) != own);
-        Ok(rival.map(|(path, claim)| self.error(&path, &claim)).or(restored.filter(|_| !is_recovering)))
+        Ok(rival.map(|(path, claim)| self.error(&path, &claim)).or(restored))
     }
 
-    /// Records that the primary's backup was restored as a cluster that accepts writes. If a standby has claimed the primary's
-    /// place, returns its UUID instead, and leaves no record.
+    /// Records that the primary's backup was restored as a cluster that accepts writes. If a standby or a recovery has
+    /// taken the primary's place, returns that successor instead, and leaves no record.
     pub(crate) async fn record_restore(&self, uuid: &str) -> anyhow::Result<Option<String>> {
         let (path, time) = (format!("{}/restores/{uuid}", self.primary), self.copied_until(self.primary).await?);
         self.storage.raw().write(&path, format!("{}\n", everstep_base::clock::now().max(time)).into()).await?;
-        let successor = self.standbys().await?.successor;
+        let successor = self.successor().await?;
         if successor.is_some() {
             self.storage.raw().delete(&path).await?;
         }
@@ -193,10 +198,8 @@ impl Claims<'_> {
         Ok(Progress::of_all(&Progress::decode(&object.unwrap_or_default())))
     }
 
-    /// Returns the UUID of a standby that was promoted, or [`RECOVERED`].
     pub(crate) async fn successor(&self) -> anyhow::Result<Option<String>> {
-        let found = self.standbys().await?;
-        Ok(found.successor.or_else(|| found.is_recovered.then(|| RECOVERED.into())))
+        Ok(self.standbys().await?.taken_by())
     }
 
     pub(crate) async fn standbys(&self) -> anyhow::Result<Standbys> {
@@ -318,12 +321,15 @@ pub async fn claim_for_recovery(
         bail!(rival);
     }
     claims.take_next(seal_number, &Claim::Recovered).await?;
-    // Each writes before it looks, so of two recoveries at once, at least one sees the other.
     claims.storage.raw().write(&claims.survivor_path(own.node_id), Claim::Unsealed.encode()).await?;
-    if let Some(other) = claims.survivors().await?.into_iter().find(|node| !survivors.contains(node)) {
+    let (all, restored) = tokio::try_join!(claims.survivors(), claims.restored(i64::MAX))?;
+    let recovered = all.into_iter().find(|node| !survivors.contains(node)).map(|other| Succeeded {
+        what: format!("{} was recovered from node {other} already", own.uuid),
+        object: format!("{}/{}", claims.storage, claims.survivor_path(other)),
+    });
+    if let Some(rival) = recovered.or(restored) {
         claims.storage.raw().delete(&claims.survivor_path(own.node_id)).await.ok();
-        let object = format!("{}/{}", claims.storage, claims.survivor_path(other));
-        bail!(Succeeded { what: format!("{} was recovered from node {other} already", own.uuid), object });
+        bail!(rival);
     }
     Ok(())
 }

@@ -345,11 +345,8 @@ impl Restore {
             eprintln!("warning: it is unknown whether a standby took this cluster's place: {error:#}");
             None
         });
-        if let Some(uuid) = &successor {
-            eprintln!(
-                "warning: a standby ({uuid}) took this cluster's place. It has the later writes, and may still run the same \
-                 workflows."
-            );
+        if let Some(what) = successor.as_deref().map(backup::describe_successor) {
+            eprintln!("warning: {what}. It has the later writes, and may still run the same workflows.");
         }
         let json = json!({
             "cluster_id": name, "uuid": uuid, "moment": moment, "frozen": self.frozen, "damaged": damaged,

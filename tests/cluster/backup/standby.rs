@@ -256,7 +256,7 @@ async fn a_recovery_and_a_promotion_exclude_each_other() {
     }
     let (copy, stored) = (site(directory.path(), "copy"), Storage::open_existing(&storage.to_string_lossy()));
     let second_writer = restore(&stored.expect("it exists"), RestoreOptions::default(), &copy).await;
-    assert!(second_writer.is_err_and(|error| error.to_string().contains("was recovered")));
+    assert!(second_writer.is_err_and(|error| error.to_string().contains("a recovered cluster took")));
     until(&standby, "it learns of it", |status| status.nodes[0].standby_error.contains("was recovered")).await;
     expect(&standby, "standby promote --force --yes", false, "was recovered");
     fs_err::remove_file(storage.join(&uuid).join("claims/0000000001")).expect("the recovered cluster is lost");
