@@ -115,7 +115,9 @@ impl TaskSource for ReadyTaskSource {
     }
 
     fn backlog(&self, queue: &QueueKey) -> BoxFuture<'static, (Levels, Vec<u32>)> {
-        let (led_shards, queue) = (self.led_shards(), queue.clone());
+        let (mut led_shards, queue) = (self.led_shards(), queue.clone());
+        // On a stalled disk, a leader does not learn of its successor.
+        led_shards.retain(|(shard, _)| self.directory.may_lead(*shard));
         on_blocking_thread(move || {
             let mut backlog = Levels::default();
             for (_, rows) in &led_shards {

@@ -110,7 +110,7 @@ pub(super) async fn describe_together(
         let (shards, info) =
             (frontend.router.directory.data_shards(), frontend.matching.describe_together(queues).await);
         let is_missed =
-            |shard: &&u32| is_checked && info.counted.get(shard).copied().unwrap_or_default() != queues.len();
+            |shard: &&u32| is_checked && info.counted.get(shard).copied().unwrap_or_default() < queues.len();
         let Some(missed) = shards.iter().find(is_missed) else { return Ok(info) };
         if Instant::now() >= deadline {
             return Err(ApiError::Unavailable(format!(

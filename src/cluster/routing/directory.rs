@@ -121,6 +121,11 @@ impl Directory {
         })
     }
 
+    /// Returns false if this node has no replica of a shard, or has stepped aside in it.
+    pub fn may_lead(&self, shard: u32) -> bool {
+        self.group(shard).is_some_and(|group| group.may_lead())
+    }
+
     pub fn this_node(&self) -> u64 {
         self.peers.this_node()
     }
