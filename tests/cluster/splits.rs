@@ -10,7 +10,8 @@ use crate::in_process::{configs, TIMEOUT};
 #[tokio::test(flavor = "multi_thread")]
 async fn splits_are_rehearsed_made_and_canceled() {
     let directory = tempfile::tempdir().expect("a directory");
-    let configs = configs(directory.path());
+    let mut configs = configs(directory.path());
+    configs[2].memory_bytes = 512 << 20;
     let address = configs[1].listen.peer.to_string();
     let nodes = try_join_all(configs.into_iter().map(Node::start)).await.expect("three nodes start");
     let cluster = async |words: &str| {
@@ -34,8 +35,9 @@ async fn splits_are_rehearsed_made_and_canceled() {
     assert_eq!(shards_at_rest().await, 4);
     assert!(cluster("shards 2").await.expect_err("it is refused").contains("cannot be merged"));
 
-    cluster("shards 1000 --no-wait").await.expect("it begins");
+    assert!(cluster("shards 64").await.expect_err("it is refused").contains("lacks the memory"));
+    cluster("shards 48 --no-wait").await.expect("it begins");
     cluster("shards --cancel").await.expect("it is canceled");
-    assert!(shards_at_rest().await < 1000);
+    assert!(shards_at_rest().await < 48);
     join_all(nodes.into_iter().map(Node::shutdown)).await;
 }

@@ -44,13 +44,16 @@ impl Disks {
         self.lack(node, shard).is_none()
     }
 
-    /// Says why a node cannot take a replica of a shard.
+    /// Says why a node's disk cannot take a replica of a shard.
     fn lack(&self, node: u64, shard: u32) -> Option<String> {
-        let bytes = *self.sizes.get(&shard)?;
-        match self.free.get(&node) {
-            Some(free) if *free < room_for(bytes) => Some(no_room(node, shard, bytes)),
-            _ => (self.further.get(&node) == Some(&0)).then(|| too_many_replicas(node)),
-        }
+        let (free, bytes) = self.free.get(&node).zip(self.sizes.get(&shard))?;
+        (*free < room_for(*bytes)).then(|| no_room(node, shard, *bytes))
+    }
+
+    /// Returns whether a node has as many replicas as its memory and open files are meant for. The limit has a wide margin, and
+    /// does not hold up a repair or a replacement.
+    pub(super) fn is_crowded(&self, node: u64, shard: u32) -> bool {
+        self.sizes.contains_key(&shard) && self.further.get(&node) == Some(&0)
     }
 
     /// Returns the planned replicas that no longer fit onto their nodes.
@@ -65,9 +68,14 @@ impl Disks {
     }
 
     /// Fails with the reason unless all these replicas fit onto their nodes.
-    pub(super) fn check(mut self, replicas: impl IntoIterator<Item = (u32, u64)>) -> Result<(), String> {
+    pub(super) fn check(
+        mut self,
+        replicas: impl IntoIterator<Item = (u32, u64)>,
+        may_crowd: bool,
+    ) -> Result<(), String> {
         replicas.into_iter().try_for_each(|(shard, node)| {
-            self.lack(node, shard).map_or(Ok(()), Err)?;
+            let crowded = || (!may_crowd && self.is_crowded(node, shard)).then(|| too_many_replicas(node));
+            self.lack(node, shard).or_else(crowded).map_or(Ok(()), Err)?;
             self.take(node, shard);
             Ok(())
         })
@@ -143,7 +151,7 @@ pub fn lack_of_room(status: &ClusterStatusResponse) -> Option<String> {
 /// Fails with the reason unless every node has room for every shard.
 pub(crate) fn room_for_all(rows: &Rows, status: &ClusterStatusResponse) -> Result<(), String> {
     let all = rows.shards().into_iter().flat_map(|shard| rows.nodes.iter().map(move |&node| (shard, node)));
-    Disks::of(rows, status).check(all.filter(|&(shard, node)| !rows.needs_replica(node, shard)))
+    Disks::of(rows, status).check(all.filter(|&(shard, node)| !rows.needs_replica(node, shard)), false)
 }
 
 /// Returns the replicas that are being copied, each with its new node.

@@ -228,7 +228,10 @@ fn even_out(plan_input: &PlanInput, planned: &mut BTreeMap<u32, BTreeSet<u64>>, 
             let movable = planned.iter().filter(|(&shard, voters)| {
                 let can_move =
                     voters.contains(&from) && !voters.contains(&to) && shard != SYSTEM_SHARD && !moved.contains(&shard);
-                can_move && is_worthwhile(difference, plan_input.weight(shard)) && plan_input.disks.has_room(to, shard)
+                can_move
+                    && is_worthwhile(difference, plan_input.weight(shard))
+                    && plan_input.disks.has_room(to, shard)
+                    && !plan_input.disks.is_crowded(to, shard)
             });
             let after = movable.map(|(&shard, voters)| (shard, changed(voters, Some(from), Some(to))));
             let harmless = after.filter(|(shard, after)| plan_input.flaws(after) <= plan_input.flaws(&planned[shard]));

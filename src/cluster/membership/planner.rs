@@ -20,6 +20,8 @@ use crate::{Server, Target, SYSTEM_SHARD};
 
 /// Interval at which the planner checks whether this node has become the leader. Row changes also wake the planner.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// A disk that stays full for longer than a compaction does not heal by waiting, as a node that restarts does.
+const REPLACE_FULL_AFTER: Duration = Duration::from_secs(30);
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
@@ -80,8 +82,7 @@ fn next(server: &Server, rows: &Rows) -> Option<Kind> {
     };
     let leaders = rows.shards().into_iter().filter_map(|shard| Some((shard, server.directory.leader_of(shard)?)));
     let down_for = |time| server.alarms.borrow().down_for(time);
-    // A full disk does not heal by waiting, as a node that restarts does.
-    let full = &down_for(Duration::ZERO) & &liveness::full(&status);
+    let full = &down_for(REPLACE_FULL_AFTER) & &liveness::full(&status);
     let (up, down) = (server.up_nodes(), &down_for(server.metadata.placement.replace_after) | &full);
     let input = PlanInput {
         dead: &down - &up,
@@ -129,7 +130,7 @@ fn next_op(rows: &Rows, plan_input: &PlanInput, voters: &dyn Fn(u32) -> Option<B
         return None;
     }
     // A shard that found no room on the new node has no second voter, for which a restored cluster with two members would wait.
-    let are_all_copied = rows.placements.values().all(|place| place.voters.len() > 1);
+    let are_all_copied = rows.placements.values().all(|place| place.voters.len() >= plan_input.eligible.len().min(2));
     let done = |member: &&Member| match member.state() {
         MemberState::Joining => are_all_copied && plan_input.up.contains(&member.node_id),
         MemberState::Leaving => rows.placements.values().all(|place| !place.voters.contains(&member.node_id)),
@@ -261,6 +262,20 @@ mod tests {
             next_op(&rows, &PlanInput { disks, ..rows.plan_input(BTreeMap::new(), rows.nodes.clone()) }, &|_| None)
         };
         assert_eq!([99, 100].map(next_with), [None, Some(place(1, &[2, 3, 4].into(), 0))]);
+    }
+
+    #[test]
+    fn a_joining_node_that_replaces_the_only_other_becomes_active() {
+        let mut rows = Rows {
+            nodes: [1, 2].into(),
+            members: [member(1, MemberState::Leaving, 2), member(2, MemberState::Joining, 0)].into(),
+            ranges: statemachine::split::layout::ranges(1, []),
+            placements: [0, 1]
+                .map(|shard| (shard, Placement { shard, voters: vec![2], ..Placement::default() }))
+                .into(),
+            ..Rows::default()
+        };
+        assert_eq!(settle(&mut rows), ["1 left", "2 joined"]);
     }
 
     fn member(node_id: u64, state: MemberState, replaced_by: u64) -> (u64, Member) {

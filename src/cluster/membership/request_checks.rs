@@ -100,7 +100,10 @@ fn room_without(rows: &Rows, status: &ClusterStatusResponse, input: &PlanInput, 
         let voters = if within_room[&shard].len() < anywhere.len() { anywhere } else { within_room[&shard].clone() };
         voters.into_iter().map(move |voter| (shard, voter))
     });
-    disks.check(replicas.filter(|&(shard, voter)| !rows.needs_replica(voter, shard)))
+    disks.check(
+        replicas.filter(|&(shard, voter)| !rows.needs_replica(voter, shard)),
+        input.replaced_by.contains_key(&node),
+    )
 }
 
 /// Refuses to remove a node that the survival goal needs, for good or while other nodes are down.

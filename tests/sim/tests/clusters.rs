@@ -126,7 +126,7 @@ fn a_node_without_room_stops_no_restored_cluster() {
 
 #[test]
 fn new_nodes_relieve_full_disks() {
-    passes(&["1000024"], "additions");
+    passes(&["1000124"], "additions");
 }
 
 #[test]

@@ -3,10 +3,12 @@
 use std::time::Duration;
 
 use everstep_backup::RestoreOptions;
+use everstep_base::simulation::DiskAccess;
 use everstep_cluster::{has_planned_voters, problems, splits, Recovery};
 use everstep_storage::{LogStore, ReplicaDirectory, Resources, FIRST_ENTRY};
 use proto::everstep::admin::v1::{
-    ClusterStatusResponse, RemoveNodeRequest, ReplicaStatus, SetReplicasRequest, SplitShardsRequest, Survey,
+    ClusterStatusResponse, RemoveNodeRequest, ReplicaStatus, SetReplicasRequest, ShardStatus, SplitShardsRequest,
+    Survey,
 };
 use proto::temporal::api::workflowservice::v1::DescribeTaskQueueRequest;
 use statemachine::state::Replicas;
@@ -211,6 +213,8 @@ pub async fn full_cluster_grows() {
     bring_up(&site).await;
     faults::inject([1, 2, 3].map(|node| Fault::Disk(node, DiskFault::Full { percent_of_reserve: 90 }))).await;
     add_nodes(&mut site, 3).await;
+    // So long a full voter keeps its vote.
+    seconds(30).await;
     eventually(30, "progress", async || {
         let voters = status(4).await?.shards.pop().unwrap_or_default().voters;
         (voters == [4, 5, 6]).then_some(()).ok_or_else(|| format!("the voters are {voters:?}"))
@@ -222,7 +226,7 @@ pub async fn full_cluster_grows() {
 /// A backlog is whole or an error, also while a shard has no quorum.
 pub async fn backlog_without_a_shard() {
     let site = Site::new(1..=5, None).with_one_shard();
-    let voters = come_to_rest(&site).await.shards.pop().expect("there are shards").voters;
+    let ShardStatus { voters, leader, .. } = come_to_rest(&site).await.shards.pop().expect("there are shards");
     let node = site.nodes.iter().copied().find(|node| !voters.contains(node)).expect("three of five are voters");
     load::start_order(client(node), "order", "nobody").await.expect("all works");
     let backlog = async || {
@@ -231,6 +235,9 @@ pub async fn backlog_without_a_shard() {
         within(10, client(node).describe_task_queue(request)).await.ok()?.stats.map(|it| it.approximate_backlog_count)
     };
     require(backlog().await == Some(1), "truth", || "the backlog is wrong".into());
+    faults::inject([Fault::Disk(leader, DiskFault::Hangs(Some(DiskAccess::LogSync)))]).await;
+    seconds(12).await;
+    require(backlog().await == Some(1), "truth", || "a stalled leader spoils the backlog".into());
     faults::inject(voters[..2].iter().copied().map(faults::crash)).await;
     seconds(5).await;
     require(backlog().await.is_none_or(|tasks| tasks == 1), "truth", || "the backlog lacks a shard".into());
