@@ -26,8 +26,18 @@ pub struct QueueInfo {
     /// `max_tasks_per_second` of the latest poll.
     pub asked_rate: Option<f64>,
     pub levels: Levels,
-    /// How often each shard's tasks are in `levels`: once for each queue, unless its leader is missing or changing.
-    pub counted: BTreeMap<u32, usize>,
+    /// How often each shard's tasks are in `levels`.
+    counted: BTreeMap<u32, usize>,
+}
+
+impl QueueInfo {
+    /// Returns a shard that spoils the backlog, which must count each of `shards` once for each queue, and no other shard. A former
+    /// leader counts its shard until it learns of its successor, and a parent's leader until it learns of the split.
+    pub fn miscounted(&self, shards: &[u32], queues: usize) -> Option<u32> {
+        let expected = |shard| if shards.contains(shard) { queues } else { 0 };
+        let mut all = shards.iter().chain(self.counted.keys());
+        all.find(|shard| self.counted.get(shard).copied().unwrap_or_default() != expected(*shard)).copied()
+    }
 }
 
 /// Backlog and rates by priority.
@@ -134,4 +144,22 @@ fn merge(views: impl Iterator<Item = peer::DescribeQueueResponse>) -> QueueInfo 
     info.pollers.sort_by(|one, other| one.identity.cmp(&other.identity).then(other.last_access.cmp(&one.last_access)));
     info.pollers.dedup_by(|older, latest| older.identity == latest.identity);
     info
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backlog_counts_each_shard_once() {
+        let miscounted = |by_node: &[&[u32]], queues| {
+            let view = |shards: &&[u32]| peer::DescribeQueueResponse { shards: shards.to_vec(), ..Default::default() };
+            merge(by_node.iter().map(view)).miscounted(&[2, 3], queues)
+        };
+        assert_eq!(miscounted(&[&[2], &[3], &[]], 1), None);
+        assert_eq!(miscounted(&[&[2, 3], &[2, 3]], 2), None);
+        assert_eq!(miscounted(&[&[2], &[]], 1), Some(3), "it has no leader");
+        assert_eq!(miscounted(&[&[2, 3], &[3]], 1), Some(3), "two nodes take themselves for its leader");
+        assert_eq!(miscounted(&[&[1], &[2, 3]], 1), Some(1), "it is the parent of the others");
+    }
 }

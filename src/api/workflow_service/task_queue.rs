@@ -98,7 +98,7 @@ async fn queue_info(
     Ok((describe_together(frontend, &queues, needs_backlog).await?, routing))
 }
 
-/// Describes queues as one. With `needs_backlog`, fails rather than leave out the tasks of a shard.
+/// Describes queues as one. With `needs_backlog`, fails rather than leave out the tasks of a shard, or count them twice.
 pub(super) async fn describe_together(
     frontend: &Frontend,
     queues: &[QueueKey],
@@ -109,12 +109,10 @@ pub(super) async fn describe_together(
     loop {
         let (shards, info) =
             (frontend.router.directory.data_shards(), frontend.matching.describe_together(queues).await);
-        let is_missed =
-            |shard: &&u32| is_checked && info.counted.get(shard).copied().unwrap_or_default() < queues.len();
-        let Some(missed) = shards.iter().find(is_missed) else { return Ok(info) };
+        let Some(shard) = info.miscounted(&shards, queues.len()).filter(|_| is_checked) else { return Ok(info) };
         if Instant::now() >= deadline {
             return Err(ApiError::Unavailable(format!(
-                "the backlog is unknown, because no leader of shard {missed} answers"
+                "the backlog is unknown, because the leader of shard {shard} does not answer, or is changing"
             )));
         }
         sleep(COUNT_RETRY_DELAY).await;
