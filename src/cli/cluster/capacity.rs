@@ -131,7 +131,7 @@ impl Replicas {
             status.replicas_on_voters == (self.on == Holders::Voters) && status.shards.iter().skip(1).all(is_placed)
         };
         let missed =
-            "not all nodes have followed the choice yet, or another was made meanwhile: see `everstep cluster status`";
+            "the choice is recorded, but not all nodes have followed it yet, or another was made meanwhile: see `everstep cluster status`";
         wait(&self.nodes, self.waiting.timeout, &is_over, missed, output).await?;
         Ok(format!("each data shard is stored by {who}"))
     }

@@ -236,7 +236,8 @@ async fn wait_until_removed(
 }
 
 /// Polls the cluster's status until `done` returns true, and prints each shard's progress when it changes. Keeps
-/// polling while no node responds. `before` is the error message for a timeout at which no shard is changing.
+/// polling while no node responds. `before` is the error message for a timeout at which no shard is changing. The cluster's
+/// problems follow either message.
 pub(super) async fn wait(
     nodes: &Nodes,
     timeout: Duration,
@@ -261,15 +262,16 @@ pub(super) async fn wait(
             printed = lines;
         }
         if began.elapsed() >= timeout {
-            match answer {
-                Err(error) => return Err(error),
-                Ok(_) if printed.is_empty() => bail!("{before}"),
-                Ok(_) => bail!(
+            let missed = match printed.is_empty() {
+                true => before.to_owned(),
+                false => format!(
                     "not finished after {}, but still in progress: {}",
                     duration::format(timeout),
                     printed.join("; ")
                 ),
-            }
+            };
+            let problems = everstep_cluster::problems(&answer?).into_iter().filter(|line| !printed.contains(line));
+            bail!(problems.fold(missed, |text, problem| format!("{text}\n  {problem}")));
         }
         tokio::time::sleep(STATUS_INTERVAL).await;
     }
