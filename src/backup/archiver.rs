@@ -27,6 +27,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const CLAIMED_INTERVAL: Duration = Duration::from_secs(5);
 /// Longest wait before a failed log copy is retried, and shortest wait before a failed snapshot copy is.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
+/// After moves, a single node may have the log that the backup needs next. The backup waits so long for it to restart.
+const REPLICA_WAIT: Duration = Duration::from_secs(300);
 /// Longest wait before a failed snapshot copy is retried. The backup failure alert needs a failure every ten minutes to
 /// keep firing.
 const SNAPSHOT_RETRY_DELAY_MAX: Duration = Duration::from_secs(300);
@@ -88,7 +90,10 @@ impl Archiver {
         *self.failures.lock() = Default::default();
         let copies = loop {
             match Copies::open(&self.storage, &self.source, self.settings.bytes_per_second).await {
-                Ok(copies) => break copies,
+                Ok(mut copies) => {
+                    copies.patience = REPLICA_WAIT;
+                    break copies;
+                }
                 Err(error) => self.report(None, Part::Logs, Err(error)),
             }
             sleep(self.settings.log_every.min(RETRY_DELAY)).await;

@@ -3,6 +3,7 @@
 //! Logs are copied in rounds: fetch every shard's new entries, store them as segments, and then write `progress.json`.
 //! Snapshots are copied independently of these rounds, so that a slow snapshot upload does not delay the logs.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use everstep_base::rate_limit::Pacer;
 use futures::future::join_all;
 use parking_lot::{Mutex, MutexGuard};
 use statemachine::time::{MILLISECOND, SECOND};
+use tokio::time::Instant;
 
 use super::checks::FileChecks;
 use super::log_copy::LogCopy;
@@ -47,6 +49,8 @@ pub struct Copies {
     /// Locked during a storage listing.
     pub(super) listing: tokio::sync::Mutex<()>,
     pub(super) checks: tokio::sync::Mutex<FileChecks>,
+    /// How long a gap is put off while a replica that may have its entries does not answer.
+    pub(super) patience: Duration,
 }
 
 pub(super) struct Known {
@@ -58,6 +62,8 @@ pub(super) struct Known {
     pub(super) splits_copied: usize,
     /// Log gaps that `take_gaps` has not returned yet.
     gaps: Vec<Gap>,
+    /// The shards whose next entries no reachable replica has, and since when.
+    pub(super) awaited: BTreeMap<usize, Instant>,
     /// During a storage listing: the objects that were written or deleted since it began, which it may miss.
     pub(super) unlisted: Option<Vec<Change>>,
 }
@@ -113,12 +119,14 @@ impl Copies {
                 stored,
                 changed: vec![0; shards],
                 gaps: Vec::new(),
+                awaited: BTreeMap::new(),
                 splits_copied: 0,
                 unlisted: None,
             }),
             listing: tokio::sync::Mutex::default(),
             logs: tokio::sync::Mutex::new((0..shards).map(|_| None).collect()),
             checks: tokio::sync::Mutex::new(FileChecks::new(bytes_per_second)),
+            patience: Duration::ZERO,
         };
         copies.list_again().await?;
         Ok(copies)
@@ -154,13 +162,18 @@ impl Copies {
         std::mem::take(&mut self.known().gaps)
     }
 
+    /// Begins the wait for a shard's silent replicas, or returns whether it goes on.
+    pub(super) fn waits_for_replicas(&self, shard: usize) -> bool {
+        self.known().awaited.entry(shard).or_insert_with(Instant::now).elapsed() < self.patience
+    }
+
     pub(super) fn known(&self) -> MutexGuard<'_, Known> {
         self.known.lock()
     }
 
     /// Copies everything that was committed before the call. Returns the latest time that a shard has reached.
     pub(super) async fn copy_logs(&self, round: Round) -> anyhow::Result<i64> {
-        let begun = tokio::time::Instant::now();
+        let begun = Instant::now();
         while begun.elapsed() < SPLIT_TIMEOUT {
             let error = match self.copy_round(round).await {
                 Err(error) => error,

@@ -178,7 +178,7 @@ impl LogCopy {
     }
 
     /// Fetches entries up to index `last`, trying each replica in turn. Returns `Purged` only if no reachable replica
-    /// has the entries.
+    /// has the entries, and the backup no longer waits for the others.
     async fn fetch_up_to(&mut self, copies: &Copies, last: u64) -> anyhow::Result<Fetched> {
         let (mut failures, mut is_purged) = (Vec::new(), false);
         for mut replica in copies.source.replicas(self.shard).await? {
@@ -188,15 +188,22 @@ impl LogCopy {
                 Err(error) => Err(error),
             };
             match fetched {
-                Ok(Fetched::All) => return Ok(Fetched::All),
+                Ok(Fetched::All) => {
+                    copies.known().awaited.remove(&self.shard);
+                    return Ok(Fetched::All);
+                }
                 Ok(Fetched::Purged) => is_purged = true,
                 Err(error) => failures.push(copies.source.failed(&replica, &error)),
             }
         }
-        match is_purged {
-            true => Ok(Fetched::Purged),
-            false => Err(Replica::all_failed(&failures)),
+        if !is_purged {
+            return Err(Replica::all_failed(&failures));
         }
+        failures.extend(copies.source.replica_down(self.shard).map(|node| format!("node {node} is down")));
+        if failures.is_empty() || !copies.waits_for_replicas(self.shard) {
+            return Ok(Fetched::Purged);
+        }
+        Err(Replica::all_failed(&failures).context("its next entries can only be on a node that does not answer"))
     }
 
     /// Adds a replica's stream of entries to the segment. The outer error is the backup storage's; the inner error is

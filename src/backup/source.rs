@@ -122,6 +122,13 @@ impl SourceCluster {
         self.seen().status.retired_shards.iter().any(|retired| retired.shard as usize == shard)
     }
 
+    /// Returns a node that has a replica of the shard, and is down.
+    pub(super) fn replica_down(&self, shard: usize) -> Option<u64> {
+        let status = &self.seen().status;
+        let shard = status.shards.iter().chain(&status.retired_shards).find(|status| status.shard as usize == shard)?;
+        shard.replicas.iter().find(|replica| !replica.up).map(|replica| replica.node_id)
+    }
+
     pub(super) fn is_splitting(&self) -> bool {
         let status = &self.seen().status;
         status.planned_split.is_some() || !status.retired_shards.is_empty()

@@ -31,7 +31,7 @@ pub use membership::bootstrap::{bootstrap, Bootstrap, BootstrapError};
 pub use membership::drain::{drain, Draining};
 pub use membership::recover::Recovery;
 pub use membership::survey::RecoveryPlan;
-pub use membership::{has_planned_voters, lack_of_room, lifecycle, member_state, splits};
+pub use membership::{has_planned_voters, lack_of_room, lifecycle, member_state, splits, wait_for_backup};
 pub use routing::directory::Directory;
 pub use routing::error::RouteError;
 pub use routing::leader::LeaderHooks;

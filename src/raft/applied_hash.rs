@@ -37,7 +37,7 @@ pub fn id(entry: &AppliedHash) -> LogId {
     LogId { term: entry.term, leader: entry.leader, index: entry.index }
 }
 
-pub(super) fn decode(stored: Option<&Bytes>) -> Vec<AppliedHash> {
+pub fn decode(stored: Option<&Bytes>) -> Vec<AppliedHash> {
     stored.and_then(|bytes| AppliedHashes::decode(bytes.clone()).ok()).unwrap_or_default().entries
 }
 

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use everstep_base::simulation::{self, Safeguard};
 use openraft::raft::AppendEntriesRequest;
+use proto::everstep::admin::v1::AppliedHash;
 use proto::everstep::peer::v1::SnapshotManifest;
 
 use super::applied_hash::{self, exclude_each_other};
@@ -77,6 +78,16 @@ impl Groups {
     pub fn last_acknowledged(&self, group: &Group) -> Option<LogId> {
         let unconfirmed = self.keeps_unconfirmed.load(Ordering::Relaxed).then(|| group.unconfirmed()).flatten();
         [unconfirmed, group.log.committed(), group.applied()].into_iter().flatten().max_by_key(|id| id.index)
+    }
+
+    /// Returns whether a replica has acknowledged entries that are not in `history`. After a rollback, that is also assumed of a replica
+    /// which ends before the part that `history` covers.
+    pub fn may_differ(&self, group: &Group, history: &[AppliedHash]) -> bool {
+        let Some(last) = self.last_acknowledged(group) else { return false };
+        let is_too_old = history.iter().map(|entry| entry.index).min().is_some_and(|first| last.index < first);
+        history.iter().any(|entry| exclude_each_other(applied_hash::id(entry), last))
+            || applied_hash::difference(&group.applied_hashes(), history).is_some()
+            || (is_too_old && self.keeps_unconfirmed.load(Ordering::Relaxed))
     }
 
     /// Checks entries of the log of the leader with this `vote`.

@@ -46,14 +46,15 @@ impl Truncation {
         self.set_aside(from, move |id| history.iter().any(|other| exclude_each_other(id, *other))).await
     }
 
+    /// Keeps the proposals from the first replaced entry on.
     async fn set_aside(&self, from: u64, is_replaced: impl Fn(LogId) -> bool + Send + 'static) -> io::Result<()> {
-        if !self.log.bounds().1.is_some_and(&is_replaced) {
+        if self.log.bounds().1.is_none_or(|last| last.index < from) {
             return Ok(());
         }
         let (this, _wait) = (self.clone(), self.log.waits().begin());
         let saved = blocking::spawn(move || {
-            let mut entries = this.log.read(from, u64::MAX, BYTES_MAX)?;
-            entries.retain(|entry| entry.is_proposal() && is_replaced(entry.id));
+            let read = this.log.read(from, u64::MAX, BYTES_MAX)?.into_iter();
+            let entries = Vec::from_iter(read.skip_while(|entry| !is_replaced(entry.id)).filter(LogEntry::is_proposal));
             let Some((first, last)) = entries.first().zip(entries.last()) else { return Ok(()) };
             let (shard, is_cleared) = (this.log.shard(), entries.iter().all(|entry| this.has_proposed(entry.id)));
             tracing::info!(

@@ -254,7 +254,8 @@ pub(super) async fn wait(
                 return Ok(());
             }
             let moves = status.shards.iter().filter_map(progress).chain(everstep_cluster::lack_of_room(status));
-            let lines = Vec::from_iter(moves.chain(everstep_cluster::splits::progress(status)));
+            let waits = [everstep_cluster::wait_for_backup(status), everstep_cluster::splits::progress(status)];
+            let lines = Vec::from_iter(moves.chain(waits.into_iter().flatten()));
             lines
                 .iter()
                 .filter(|line| !printed.contains(line))

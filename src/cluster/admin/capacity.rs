@@ -10,7 +10,7 @@ use statemachine::Rule;
 use tonic::Status;
 
 use super::service::AdminService;
-use crate::membership::{room_for_all, splits, Objection, Rows};
+use crate::membership::{room_for_all, splits, voters_suffice, Objection, Rows};
 
 impl AdminService {
     pub(super) async fn set_replicas(
@@ -21,7 +21,9 @@ impl AdminService {
         match request.replicas() {
             Replicas::Unspecified => return Err(Status::invalid_argument("replicas: must be `voters` or `all`")),
             Replicas::All => self.checked(|rows, status| room_for_all(rows, status).map_err(Objection::Always)).await?,
-            Replicas::Voters => {}
+            Replicas::Voters => {
+                self.checked(|rows, status| voters_suffice(rows, status).map_err(Objection::Always)).await?
+            }
         }
         self.commit(Kind::SetReplicas(SetReplicas { replicas: request.replicas })).await?;
         Ok(admin::ChangeResponse::default())

@@ -36,12 +36,17 @@ impl AdminService {
         }
         self.server.note_uptime_from(&request.origin, node, request.uptime.as_ref());
         let cluster = self.server.directory.cluster();
-        let hashes = |shard| {
-            Some((shard, admin::AppliedHashes { entries: self.server.groups.group(shard)?.all_applied_hashes() }))
-        };
+        let live = self
+            .server
+            .shards()
+            .filter_map(|shard| Some((shard, self.server.groups.group(shard)?.all_applied_hashes())));
+        let hashes = live.chain(rows.splits.iter().map(|split| (split.parent, rows.hashes_of(split.parent))));
+        let hashes = request
+            .wants_hashes
+            .then(|| hashes.map(|(shard, entries)| (shard, admin::AppliedHashes { entries })).collect());
         Ok(admin::GreetResponse {
-            hashes: self.server.shards().filter(|_| request.wants_hashes).filter_map(hashes).collect(),
-            split_shards: rows.splits.iter().filter(|_| request.wants_hashes).map(|split| split.parent).collect(),
+            hashes: hashes.unwrap_or_default(),
+            splits: rows.splits.iter().filter(|_| request.wants_hashes).cloned().collect(),
             opening: cluster.is_none() && self.server.is_opening(),
             cluster_id: cluster.map(|cluster| cluster.cluster_id.clone()).unwrap_or_default(),
             known: rows.nodes.contains(&node),

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proto::everstep::admin::v1::{BackupStatus, ClusterStatusResponse, NodeStatus};
 use statemachine::split::layout;
-use statemachine::state::MemberState;
 
 use super::plan::{voter_count, PlanInput};
 use super::Rows;
@@ -108,28 +107,6 @@ pub(super) fn backup_of(status: &ClusterStatusResponse) -> Option<&BackupStatus>
     status.nodes.iter().find(|node| node.node_id == leader)?.backup.as_ref()
 }
 
-/// Returns the voters of each shard that have the entries which the backup needs next. A new replica's log begins later. A
-/// failing backup does not hold up the removal of a node.
-pub(super) fn log_holders(rows: &Rows, status: &ClusterStatusResponse) -> BTreeMap<u32, BTreeSet<u64>> {
-    let mut holders = BTreeMap::<_, BTreeSet<_>>::new();
-    let Some(backup) = backup_of(status) else { return holders };
-    for node in status.nodes.iter().filter(|node| {
-        crate::health::liveness::is_up(node)
-            && (backup.error.is_empty() || rows.state(node.node_id) != MemberState::Leaving)
-    }) {
-        for replica in node
-            .replicas
-            .iter()
-            .filter(|its| !rows.is_everywhere(its.shard) && rows.has_steady_replica(node.node_id, its.shard))
-        {
-            if replica.applied > 0 && backup.copied.get(replica.shard as usize) >= Some(&replica.purged) {
-                holders.entry(replica.shard).or_default().insert(node.node_id);
-            }
-        }
-    }
-    holders
-}
-
 /// Returns the free space that new files of this size need. Compactions write them a second time.
 pub(super) fn room_for(bytes: u64) -> u64 {
     bytes.saturating_mul(2).max(1)
@@ -179,7 +156,9 @@ pub(super) fn next_change(
         voters.len() < voter_count(input, shard, voters).min(staying)
     };
     changes.retain(|(shard, voters)| !is_founding(*shard) && !lacks_room(*shard, voters));
-    changes.retain(|(shard, voters)| input.log_holders.get(shard).is_none_or(|holders| !holders.is_disjoint(voters)));
+    changes.retain(|(shard, voters)| {
+        rows.is_everywhere(*shard) || input.log_holders.get(shard).is_none_or(|holders| !holders.is_disjoint(voters))
+    });
     let missing = |(shard, voters): &(u32, BTreeSet<u64>)| {
         voters.len().saturating_sub(input.voters_now[shard].intersection(&input.up).count())
     };

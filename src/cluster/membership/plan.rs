@@ -35,7 +35,7 @@ pub(super) struct PlanInput {
     pub(super) slots: BTreeMap<u32, u32>,
     pub(super) disks: Disks,
     /// For each shard, the nodes of which one has to stay until the backup has copied its log.
-    pub(super) log_holders: BTreeMap<u32, BTreeSet<u64>>,
+    pub(super) log_holders: super::log_holders::Holders,
     /// No vote moves merely to even out the load.
     pub(super) defers_balance: bool,
 }

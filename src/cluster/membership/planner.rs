@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout_at, Instant};
 
 use super::plan::{plan, PlanInput};
 use super::rows::{voters_of, Rows};
-use super::{pacing, splits};
+use super::{log_holders, pacing, splits};
 use crate::health::liveness;
 use crate::{Server, Target, SYSTEM_SHARD};
 
@@ -87,7 +87,7 @@ fn next(server: &Server, rows: &Rows) -> Option<Kind> {
     let input = PlanInput {
         dead: &down - &up,
         disks: pacing::Disks::of(rows, &status),
-        log_holders: pacing::log_holders(rows, &status),
+        log_holders: log_holders::steady(rows, &status),
         defers_balance: splits::is_under_way(&status),
         ..rows.plan_input(leaders.collect(), up)
     };
@@ -133,7 +133,10 @@ fn next_op(rows: &Rows, plan_input: &PlanInput, voters: &dyn Fn(u32) -> Option<B
     let are_all_copied = rows.placements.values().all(|place| place.voters.len() >= plan_input.eligible.len().min(2));
     let done = |member: &&Member| match member.state() {
         MemberState::Joining => are_all_copied && plan_input.up.contains(&member.node_id),
-        MemberState::Leaving => rows.placements.values().all(|place| !place.voters.contains(&member.node_id)),
+        MemberState::Leaving => {
+            rows.placements.values().all(|place| !place.voters.contains(&member.node_id))
+                && log_holders::only_on(&plan_input.log_holders, member.node_id).is_none()
+        }
         MemberState::Unspecified | MemberState::Active | MemberState::Removed => false,
     };
     let node_id = rows.members.values().find(done)?.node_id;

@@ -15,11 +15,11 @@ use everstep_storage::{StoreError, FIRST_ENTRY};
 use futures::future::try_join_all;
 use parking_lot::Mutex;
 use proto::everstep::admin::v1::admin_client::AdminClient;
-use proto::everstep::admin::v1::GreetRequest;
+use proto::everstep::admin::v1::{GreetRequest, ShardStatus};
 use statemachine::split::layout;
 use tokio::time::{sleep, timeout, timeout_at, Instant};
 
-use super::{origin, Rows};
+use super::{origin, revived_parent, Rows};
 use crate::{Server, Target, Traffic, SYSTEM_SHARD};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -89,18 +89,18 @@ async fn create(server: &Arc<Server>, rows: &Rows, shard: u32) -> Result<(), Ope
     if !groups.close_shard(shard).await? || (place.from_backup && !groups.has_data(shard)) {
         return Ok(());
     }
-    let parent =
-        layout::origin_of(&rows.splits, shard).map(|split| split.parent).filter(|_| !place.founders.is_empty());
-    if let (Some(parent), true) = (parent, groups.is_new(shard)?) {
-        match groups.group(parent) {
+    let split = layout::origin_of(&rows.splits, shard).filter(|_| !place.founders.is_empty());
+    if let (Some(split), true) = (split, groups.is_new(shard)?) {
+        match groups.group(split.parent) {
             Some(parent) if server.directory.is_retired(parent.shard()) => {
+                revived_parent::stop_if_revived(server, rows, &parent, split);
                 let (store, directory, voters) =
                     (parent.store().clone(), groups.directory(shard), first_membership(&place.founders)?);
                 let built = blocking::spawn(move || store.build_child(&directory, shard, voters));
                 built.await.map_err(|error| StoreError::io("splitting a state store", error))??;
             }
             behind
-                if rows.needs_replica(server.directory.this_node(), parent)
+                if rows.needs_replica(server.directory.this_node(), split.parent)
                     && (behind.is_some() || rows.is_unfounded(shard)) =>
             {
                 // This makes a follower apply the entries that it has held back.
@@ -155,15 +155,18 @@ async fn drop_replica(server: &Arc<Server>, shard: u32) -> anyhow::Result<()> {
     let (groups, node) = (&server.groups, server.directory.this_node());
     if let Some(group) = groups.group(shard) {
         let rows = confirm_drop(server, shard).await?;
-        match layout::end_of(&rows.splits, shard) {
+        let split = layout::end_of(&rows.splits, shard);
+        match split {
             Some(split) => {
                 let mut children = split.children.iter().filter(|child| rows.needs_replica(node, child.shard));
                 ensure!(children.all(|child| groups.group(child.shard).is_some()), "a child is yet to be cloned");
+                revived_parent::keep_uncommitted(server, &rows, &group).await?;
             }
             None => check_for_only_copy(server, &group).await?,
         }
         server.directory.remove(shard);
         groups.stop_shard(shard).await;
+        split.inspect(|split| revived_parent::stop_if_revived(server, &rows, &group, split));
     }
     ensure!(groups.close_shard(shard).await?, "it is still being read");
     confirm_drop(server, shard).await?;
@@ -200,6 +203,9 @@ async fn check_for_only_copy(server: &Server, group: &Group) -> anyhow::Result<(
         ));
     }
     ensure!(applied.iter().any(|entry| entry.index >= last.index), "its leader is behind");
+    // A group that has gone back to an earlier membership needs this vote, whatever the placement says.
+    let has_vote = |seen: &ShardStatus| seen.shard == shard && seen.voters.contains(&server.directory.this_node());
+    ensure!(!server.latest_status().shards.iter().any(has_vote), "it is still a voter");
     Ok(server.groups.keep_replaced(group, applied.iter().map(id).collect()).await?)
 }
 

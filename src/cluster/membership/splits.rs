@@ -7,9 +7,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::ensure;
 use everstep_base::periodic;
 use everstep_raft::Group;
-use proto::everstep::admin::v1::{ClusterStatusResponse, NodeStatus};
+use proto::everstep::admin::v1::{AppliedHashes, ClusterStatusResponse, NodeStatus};
+use proto::Message;
 use statemachine::op::change_shards::Step;
 use statemachine::op::op::Kind;
 use statemachine::op::ChangeShards;
@@ -30,7 +32,7 @@ const SHARD_BYTES_ADVISED: u64 = 60_000_000_000;
 const MANY_NODES: usize = 10;
 
 pub(crate) fn op(step: Step) -> Kind {
-    Kind::ChangeShards(ChangeShards { step: Some(step), founders: Vec::new() })
+    Kind::ChangeShards(ChangeShards { step: Some(step), ..Default::default() })
 }
 
 pub fn shard_count(status: &ClusterStatusResponse) -> u32 {
@@ -216,8 +218,16 @@ async fn retire(server: &Server, group: &Group) -> anyhow::Result<()> {
     let (shard, rows) = (group.shard(), server.directory.rows());
 
     if let Some(split) = split::retirement(&group.read_view())? {
-        let finish =
-            ChangeShards { step: Some(Step::Finish(split)), founders: group.status().voters.into_iter().collect() };
+        let (applied, entries) = (group.read_view().applied()?, group.applied_hashes());
+        ensure!(
+            entries.first().map(|last| last.index) >= applied.map(|last| last.index),
+            "its hashes are behind its rows"
+        );
+        let finish = ChangeShards {
+            step: Some(Step::Finish(split)),
+            founders: group.status().voters.into_iter().collect(),
+            hashes: AppliedHashes { entries }.encode_to_vec().into(),
+        };
         server.router.commit(SYSTEM_SHARD, Kind::ChangeShards(finish), Instant::now() + TIMEOUT).await?;
         tracing::info!(shard, "the shard is split");
     } else if let Some(split) =

@@ -16,6 +16,8 @@ use crate::state::{Cluster, Placement, Split};
 use crate::tables::{self, Table};
 use crate::Context;
 
+const HASHES_BYTES_MAX: usize = 2048;
+
 pub fn change(ctx: &mut Context<'_, '_>, op: &ChangeShards) -> Decided<answer::Kind> {
     let Some(mut cluster) = tables::cluster(ctx.txn)? else { return refuse("there is no cluster yet") };
     let is_split = |shard| layout::end_of(&cluster.splits, shard).is_some();
@@ -57,6 +59,10 @@ pub fn change(ctx: &mut Context<'_, '_>, op: &ChangeShards) -> Decided<answer::K
             }
             cluster.planned_split.take_if(|planned| planned.parent == split.parent);
             cluster.splits.push(split.clone());
+            match op.hashes.len() {
+                1..=HASHES_BYTES_MAX => cluster.last_hashes.insert(split.parent, op.hashes.clone()),
+                _ => cluster.last_hashes.remove(&split.parent),
+            };
         }
         Some(Step::Drop(shard)) if is_split(*shard) => tables::delete_placement(ctx.txn, *shard),
         Some(Step::Drop(shard)) => return refuse(format!("shard {shard} was not split")),

@@ -55,6 +55,13 @@ impl Site {
         self
     }
 
+    /// Makes the nodes purge their logs early, so that a new replica begins with a snapshot.
+    pub fn with_short_log(mut self) -> Self {
+        let drawn = self.settings.lines().find(|line| line.starts_with("raft")).expect("it is always set");
+        self.settings = self.settings.replace(drawn, "raft = { snapshot_log_bytes = 32768, log_entries_kept = 0 }");
+        self
+    }
+
     /// Sets `raft.round_trip`, and so lengthens the nodes' timers.
     pub fn with_round_trip(mut self, time: Duration) -> Self {
         self.settings =

@@ -20,7 +20,7 @@ pub fn split_a_copy(world: &mut World, random: &mut Random) -> Checked {
     let Some(&parent) = random.pick(&ranges) else { return Ok(()) };
     let split = layout::splits_towards(vec![parent], 3).next().expect("it has many slots");
     let step = random.pick(&[Step::Want(u32::MAX), Step::Plan(split.clone()), Step::Drop(parent.shard)]).cloned();
-    world.call(random, SYSTEM, Kind::ChangeShards(ChangeShards { step, founders: Vec::new() }))?;
+    world.call(random, SYSTEM, Kind::ChangeShards(ChangeShards { step, ..Default::default() }))?;
 
     let mut rows = world.shards[parent.shard as usize].kv.clone();
     let proposal =

@@ -135,6 +135,16 @@ fn a_backlog_lacks_no_shard() {
 }
 
 #[test]
+fn a_revived_parent_is_reported() {
+    passes(&["1000044"], "splits");
+}
+
+#[test]
+fn moves_leave_no_gap_in_the_backup() {
+    passes(&["1000054"], "additions");
+}
+
+#[test]
 fn a_standby_follows_a_split() {
     passes(&["1000005"], "splits");
 }

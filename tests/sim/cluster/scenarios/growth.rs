@@ -25,7 +25,7 @@ use crate::workers::{client, queue, NAMESPACE};
 use crate::world::{self, percent, pick, require};
 use crate::{checks, machines};
 
-async fn add_nodes(site: &mut Site, count: u64) {
+pub(super) async fn add_nodes(site: &mut Site, count: u64) {
     let first = (1..).find(|node| !machines::data_dir(*node).exists()).expect("there is a free id");
     site.nodes.extend(first..first + count);
     world::note(format!("the nodes are {:?}", site.nodes));
@@ -45,7 +45,7 @@ pub(super) async fn begin_splits(site: &Site) {
     ask_for_shards(site, checks::shards(site).await.len() as u32 + pick(&[0, 1, 3])).await;
 }
 
-async fn ask_for_shards(site: &Site, shards: u32) {
+pub(super) async fn ask_for_shards(site: &Site, shards: u32) {
     world::note(format!("the operator wants {shards} shards"));
     world::count("requests for splits");
     let ask = async || {
@@ -378,7 +378,7 @@ pub async fn founder_without_its_shards() {
     checks::safety(&site, &load).await;
 }
 
-fn cut_off(site: &Site, side: &[u64]) -> Vec<Fault> {
+pub(super) fn cut_off(site: &Site, side: &[u64]) -> Vec<Fault> {
     let links = site.nodes.iter().flat_map(|&from| site.nodes.iter().map(move |&to| (from, to)));
     links
         .filter(|(from, to)| side.contains(from) != side.contains(to))

@@ -1,0 +1,55 @@
+//! Notices a shard that has gone on after its split.
+//!
+//! A voter that missed the split and one from an older disk image can be a majority of the parent. No other replica of it is left to
+//! compare with, so the system shard keeps the parent's last hashes (`everstep_raft::applied_hash`).
+
+use everstep_base::simulation::{self, Safeguard};
+use everstep_raft::applied_hash::{self, id};
+use everstep_raft::Group;
+use everstep_storage::{ReadView, StoppedNode};
+use proto::everstep::admin::v1::AppliedHash;
+use statemachine::split;
+use statemachine::state::Split;
+
+use super::Rows;
+use crate::Server;
+
+/// Stops the node if its replica of the parent has committed entries that the children lack.
+pub(super) fn stop_if_revived(server: &Server, rows: &Rows, parent: &Group, split: &Split) {
+    let hashes = rows.hashes_of(split.parent);
+    // Rows that cannot be read are the copy of nothing.
+    let verdict = by_rows(&parent.read_view(), split, &hashes).unwrap_or(Some(false));
+    if verdict.unwrap_or_else(|| server.groups.may_differ(parent, &hashes))
+        && !simulation::omits(Safeguard::DivergenceChecks)
+    {
+        server.groups.stop_diverged(&format!("shard {} has gone on here after the cluster had split it", split.parent));
+    }
+}
+
+/// Sets aside the entries of an unretired parent that the children lack, and that this node never saw committed.
+pub(super) async fn keep_uncommitted(server: &Server, rows: &Rows, parent: &Group) -> std::io::Result<()> {
+    if server.directory.is_retired(parent.shard()) {
+        return Ok(());
+    }
+    server.groups.keep_replaced(parent, rows.hashes_of(parent.shard()).iter().map(id).collect()).await
+}
+
+/// Returns whether a stopped node's replica of the parent, which is committed up to the index `last`, has gone on.
+pub(super) fn is_revived(node: &StoppedNode, split: &Split, hashes: &[AppliedHash], last: u64) -> anyhow::Result<bool> {
+    if let Some(verdict) = by_rows(&node.rows(split.parent)?, split, hashes)? {
+        return Ok(verdict);
+    }
+    // The log can be far ahead of the flushed rows.
+    let Some(end) = hashes.iter().max_by_key(|entry| entry.index) else { return Ok(false) };
+    let own = node.entry(split.parent, end.index.min(last))?;
+    Ok(own.is_some_and(|own| hashes.iter().any(|entry| applied_hash::exclude_each_other(id(entry), own.id))))
+}
+
+/// Returns whether a replica has gone on, if it has retired or has passed the entry that should have retired it.
+fn by_rows(rows: &ReadView, split: &Split, hashes: &[AppliedHash]) -> anyhow::Result<Option<bool>> {
+    if let Some(own) = split::retirement(rows)? {
+        return Ok(Some(own.time != split.time));
+    }
+    let end = hashes.iter().map(|entry| entry.index).max();
+    Ok(rows.applied()?.zip(end).is_some_and(|(applied, end)| applied.index >= end).then_some(true))
+}
