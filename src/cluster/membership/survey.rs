@@ -102,10 +102,19 @@ fn choose(surveys: &[Survey]) -> Result<(Vec<Split>, BTreeMap<u32, Kept>), Strin
         }
     }
     if !missing.is_empty() {
+        let is_parent = |split: &Split, shard| {
+            split.parent == shard && split.children.iter().any(|child| missing.contains(&child.shard.into()))
+        };
+        let older = replicas().find(|(_, replica)| splits.values().any(|split| is_parent(split, replica.shard)));
+        let older = older.map(|(node, replica)| {
+            format!(". Node {node} has shard {} from before its split: to go on from there, leave out the surveys of the nodes that \
+                     have its children", replica.shard)
+        });
         return Err(format!(
             "there is no replica of the shards {}, nor of any split from them: add the surveys of other \
-                 surviving nodes with --with, or restore the backup",
-            list(&missing)
+                 surviving nodes with --with, or restore the backup{}",
+            list(&missing),
+            older.unwrap_or_default()
         ));
     }
     Ok((splits.into_values().collect(), kept))
