@@ -144,8 +144,9 @@ impl Server {
             entry.1 += range.last_slot - range.first_slot + 1;
         }
         let (quarantined_count, quarantined) = self.directory.known_quarantines(&nodes, quarantined_max);
-        let (retired_shards, shards) =
+        let (retired_shards, shards): (_, Vec<_>) =
             shards(&nodes, &slots, &rows).into_iter().partition(|shard| rows.is_split(shard.shard));
+        note_missing_backup(&mut nodes, shards.first().map_or(0, |system| system.leader));
         admin::ClusterStatusResponse {
             retired_shards,
             replicas_on_voters: rows.replicas_on_voters,
@@ -258,6 +259,18 @@ pub(super) fn follower(status: &everstep_raft::FollowerStatus) -> admin::Followe
         lag: status.lag,
         silent_millis: status.silent_millis.and_then(|millis| i64::try_from(millis).ok()).unwrap_or(-1),
         is_late: status.is_late,
+    }
+}
+
+/// Reports the backup as failing if other nodes are configured for it, but not the system shard's leader, which should run it.
+fn note_missing_backup(nodes: &mut [admin::NodeStatus], leader: u64) {
+    let Some(time) = nodes.iter().filter_map(|node| Some(node.backup.as_ref()?.time)).max() else { return };
+    // Version 0.2.0 does not report its backup.
+    if let Some(node) = nodes.iter_mut().find(|node| node.node_id == leader && node.up && node.format > 2) {
+        let error = format!(
+            "node {leader} leads the system shard, but has no `backup.storage`: give all nodes the same [backup]"
+        );
+        node.backup.get_or_insert(admin::BackupStatus { error, time, ..Default::default() });
     }
 }
 
@@ -381,5 +394,19 @@ mod tests {
         let leader = |nodes: &[admin::NodeStatus]| shards(nodes, &BTreeMap::new(), &Rows::default())[0].leader;
         assert_eq!(leader(&[node(1, 4, 3, 80), node(3, 4, 3, 80)]), 3);
         assert_eq!(leader(&[node(1, 4, 3, 80), node(3, 4, 0, 80)]), 0, "no quorum follows it");
+    }
+
+    #[test]
+    fn a_leader_without_the_backup_of_the_others_makes_it_fail() {
+        let fails = |configured: [bool; 2]| {
+            let node = |node_id, is_configured: bool| {
+                let backup = is_configured.then(Default::default);
+                admin::NodeStatus { node_id, up: true, format: 4, backup, ..Default::default() }
+            };
+            let mut nodes = [node(1, configured[0]), node(2, configured[1])];
+            note_missing_backup(&mut nodes, 1);
+            nodes[0].backup.as_ref().is_some_and(|backup| !backup.error.is_empty())
+        };
+        assert_eq!([[false, true], [true, false], [false, false]].map(fails), [true, false, false]);
     }
 }

@@ -175,8 +175,8 @@ pub fn advice(status: &ClusterStatusResponse) -> Vec<String> {
 /// Returns the next op of the system shard's leader.
 pub(super) fn next_op(server: &Server, rows: &Rows, status: &ClusterStatusResponse) -> Option<Kind> {
     if let Some(split) = rows.unfinished_splits().next() {
-        let backup =
-            server.backup_status().filter(|_| matches!(server.directory.read_only(), None | Some(ReadOnly::Sealed)));
+        let backup = server.backup_status().or_else(|| pacing::backup_of(status).cloned());
+        let backup = backup.filter(|_| matches!(server.directory.read_only(), None | Some(ReadOnly::Sealed)));
         let is_copied = backup.is_none_or(|backup| backup.splits as usize >= rows.splits.len());
         let children_run = split.children.iter().all(|child| !rows.is_unfounded(child.shard));
         return (is_copied && children_run).then(|| op(Step::Drop(split.parent)));
