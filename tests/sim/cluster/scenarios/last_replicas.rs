@@ -1,7 +1,7 @@
 //! A replica that is about to be dropped has something that no other has.
 
 use everstep_cluster::{problems, wait_for_backup};
-use proto::everstep::admin::v1::RemoveNodeRequest;
+use proto::everstep::admin::v1::{RemoveNodeRequest, TransferLeaderRequest};
 
 use super::failover;
 use super::growth::{add_nodes, ask_for_shards, come_to_rest, cut_off};
@@ -15,13 +15,19 @@ use crate::workers::client;
 use crate::world::{pick, require};
 
 /// Two voters return from images of the time before a split, and acknowledge a write in the parent. With `crashes`, neither may know
-/// afterwards that the write is committed.
-pub async fn revived_parent(crashes: bool) {
+/// afterwards that the write is committed. `elections` lie between the images and the split.
+pub async fn revived_parent(crashes: bool, elections: usize) {
     let site = Site::new(1..=5, None).with_one_shard();
     let voters = come_to_rest(&site).await.shards.pop().expect("there are shards").voters;
     let (old, image) = ([voters[0], voters[1]], |node| data_dir(node).with_extension("image"));
     for node in old {
         machines::copy_at_rest(&data_dir(node), &image(node));
+    }
+    for &node_id in voters.iter().cycle().take(elections) {
+        within(20, admin(1).transfer_leader(TransferLeaderRequest { shard: 1, node_id }))
+            .await
+            .expect("all nodes work");
+        seconds(1).await;
     }
     ask_for_shards(&site, 2).await;
     come_to_rest(&site).await;

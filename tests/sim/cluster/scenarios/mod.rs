@@ -97,7 +97,9 @@ async fn of_growth(seed: u64) {
         4 if seed % 100 == 14 => growth::restored_node_is_joined_without_room().await,
         4 if seed % 100 == 24 => growth::full_cluster_grows().await,
         4 if seed % 100 == 34 => growth::backlog_without_a_shard().await,
-        4 if seed % 50 == 44 => last_replicas::revived_parent(seed % 100 == 94).await,
+        4 if seed % 50 == 44 => {
+            last_replicas::revived_parent(seed % 100 == 94, if seed % 200 > 100 { 12 } else { 0 }).await
+        }
         4 if seed % 100 == 54 => last_replicas::uncopied_log(false).await,
         4 if seed % 100 == 64 => last_replicas::uncopied_log(true).await,
         4 => growth::restored_within_a_split().await,
