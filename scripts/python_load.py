@@ -81,4 +81,5 @@ if __name__ == "__main__":
     parser.add_argument("-in-flight", type=int, required=True)
     parser.add_argument("-warm-up", type=seconds, required=True)
     parser.add_argument("-duration", type=seconds, required=True)
-    print(json.dumps(asyncio.run(measure(parser.parse_args()))))
+    print(json.dumps(asyncio.run(measure(parser.parse_args()))), flush=True)
+    os._exit(0)  # The SDK's threads can crash the interpreter during a normal exit.
