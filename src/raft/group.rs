@@ -18,6 +18,7 @@ use proto::everstep::admin::v1::AppliedHash;
 use statemachine::{op, Format};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
 
 use super::captures::Captures;
 use super::deferred_commit::{DeferredCommit, Forwarding, Reader, Request};
@@ -88,6 +89,8 @@ pub struct Group {
     pub(super) wants_pause: AtomicBool,
     pub(super) slow_voters: SlowVoters,
     pub outbound: OutboundRequests,
+    /// Ends the transfers that keep a stopped replica open; see [`Groups::end_transfers`](super::Groups::end_transfers).
+    pub transfers: CancellationToken,
     pub(super) recent_commits: RecentCommits,
     pub(super) leadership_task: JoinHandle<()>,
     pub(super) opened_at: Instant,

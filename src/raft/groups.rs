@@ -51,8 +51,8 @@ pub struct Groups {
     groups: Mutex<BTreeMap<u32, Arc<Group>>>,
     /// State stores that `stored_rows` has opened for shards whose groups have not started yet.
     pub(super) opened: Mutex<BTreeMap<u32, Arc<StateStore>>>,
-    /// State stores of stopped groups, until their last readers are gone.
-    pub(super) stopped: Mutex<BTreeMap<u32, Arc<StateStore>>>,
+    /// State stores and [`Group::transfers`] of stopped groups, until their last readers are gone.
+    pub(super) stopped: Mutex<BTreeMap<u32, (Arc<StateStore>, CancellationToken)>>,
     /// Held while a group starts, so that no group starts twice.
     pub(super) starting: tokio::sync::Mutex<()>,
     /// Common start time of all groups' heartbeat timers, so that one wakeup serves them all.
@@ -232,6 +232,7 @@ impl Groups {
             may_lead: AtomicBool::new(true),
             slow_voters: Default::default(),
             outbound: Default::default(),
+            transfers: Default::default(),
             recent_commits: Default::default(),
             leadership_task: tokio::spawn(watcher.run()),
             opened_at: Instant::now(),

@@ -12,7 +12,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request};
 
 use super::identity::{CLUSTER, FROM, TO};
-use super::test_kit::{Cluster, SHARD, TEST_TIMEOUT};
+use super::test_kit::{until, Cluster, SHARD, TEST_TIMEOUT};
 use super::RaftConfig;
 use crate::storage::test_disk::TestDisk;
 
@@ -110,6 +110,29 @@ async fn entries_of_another_shard_are_not_taken_for_those_of_the_stream() {
     let second = replies.message().await;
     assert_eq!(second.expect_err("it is not of this stream").code(), Code::InvalidArgument);
     assert_eq!(node.group.log.bounds().1.map(|last| last.index), Some(0));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn streams_that_a_leader_leaves_open_do_not_keep_a_stopped_replica_open() {
+    let (cluster, mut client) = lone_and_empty().await;
+    let (groups, shard) = (&cluster.nodes[&2].groups, SHARD + 1);
+    let group = Arc::downgrade(&groups.start_shard(shard).await.expect("the group starts"));
+    let chunks = stream::iter([header(shard)]).chain(stream::pending());
+    let mut sender = client.clone();
+    let snapshot = tokio::spawn(async move { sender.install_snapshot(request(chunks, &RIGHT)).await });
+    let requests = stream::iter([entry(shard, 0)]).chain(stream::pending());
+    let mut replies = client.append(request(requests, &RIGHT)).await.expect("it is admitted").into_inner();
+    replies.message().await.expect("it is taken");
+    until(|| group.strong_count() > 1).await;
+
+    groups.stop_shard(shard).await;
+    groups.end_transfers(shard);
+    assert_eq!(snapshot.await.expect("no panic").expect_err("it is broken off").code(), Code::Unavailable);
+    let deadline = Instant::now() + TEST_TIMEOUT;
+    while !groups.close_shard(shard).await.expect("the store is flushed") {
+        assert!(Instant::now() < deadline, "the replica stays open");
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

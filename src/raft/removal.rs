@@ -42,20 +42,28 @@ impl Groups {
     pub async fn stop_shard(&self, shard: u32) {
         let _starting = self.starting.lock().await;
         let Some(group) = self.lock().remove(&shard) else { return };
-        self.stopped.lock().insert(shard, group.store.clone());
+        self.stopped.lock().insert(shard, (group.store.clone(), group.transfers.clone()));
         group.stop().await;
+    }
+
+    /// Breaks off the transfers of snapshots and log that keep a stopped replica open. They go at the other side's pace, so they
+    /// could keep the shard from starting again for ever.
+    pub fn end_transfers(&self, shard: u32) {
+        if let Some((_, transfers)) = self.stopped.lock().get(&shard) {
+            transfers.cancel();
+        }
     }
 
     /// Closes the store of a stopped replica, which can then be started or dropped. Returns false while it is in use.
     pub async fn close_shard(&self, shard: u32) -> Result<bool, StoreError> {
         let store = {
             let mut stopped = self.stopped.lock();
-            if stopped.get(&shard).is_some_and(|store| Arc::strong_count(store) > 1 || store.has_readers()) {
+            if stopped.get(&shard).is_some_and(|(store, _)| Arc::strong_count(store) > 1 || store.has_readers()) {
                 return Ok(false);
             }
             stopped.remove(&shard)
         };
-        if let Some(store) = store {
+        if let Some((store, _)) = store {
             run_blocking(move || store.flush()).await?;
         }
         Ok(self.group(shard).is_none())

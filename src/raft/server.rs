@@ -63,7 +63,11 @@ fn refuse_if_removed(groups: &Groups, from: u64) -> Result<(), Status> {
 }
 
 fn group(groups: &Groups, shard: u32) -> Result<Arc<Group>, Status> {
-    groups.group(shard).ok_or_else(|| Status::unavailable(format!("shard {shard} is not started here")))
+    groups.group(shard).ok_or_else(|| not_started(shard))
+}
+
+fn not_started(shard: u32) -> Status {
+    Status::unavailable(format!("shard {shard} is not started here"))
 }
 
 /// One peer's incoming control messages. The end of the stream suggests that the peer has died, and triggers early
@@ -153,7 +157,8 @@ impl Raft for Service {
         let receiver = run_blocking(move || disk.has_room_for(bytes).then(|| store.receive(manifest))).await?;
         let no_room = || Status::resource_exhausted(format!("no room on the disk for a snapshot of {bytes} bytes"));
         let mut receiver = receiver.ok_or_else(no_room)?.map_err(failed)?;
-        while let Some(chunk) = chunks.message().await? {
+        let ended = || not_started(header.shard);
+        while let Some(chunk) = group.transfers.run_until_cancelled(chunks.message()).await.ok_or_else(ended)?? {
             let Some(snapshot_chunk::Kind::Data(data)) = chunk.kind else {
                 return Err(Status::invalid_argument("a snapshot must have one header only"));
             };
@@ -190,6 +195,8 @@ fn append(
     let (raft, shard) = (group.raft().clone(), first.shard);
     let (window, releaser) = window();
     let (disk, deferred_commit) = (group.disk.clone(), group.deferred_commit.clone());
+    // A leader whose disk hangs never ends its stream, which must not keep a stopped replica open.
+    let group = Arc::downgrade(&group);
     let input = futures::stream::iter([Ok(first)]).chain(requests).scan(Some(refuse), move |refuse, request| {
         let taken = request.and_then(|request| {
             if groups.is_cut(from) {
@@ -198,6 +205,7 @@ fn append(
             if request.shard != shard {
                 return Err(Status::invalid_argument("all requests of a stream must be for the same shard"));
             }
+            let group = group.upgrade().ok_or_else(|| not_started(shard))?;
             group.record_contact(&codec::vote_from_peer(request.vote.as_ref()));
             // Empty entries are accepted even when the disk is full: a new leader's first entry is empty, and reads wait for it.
             let adds = request.entries.iter().any(|entry| !entry.payload.is_empty());

@@ -1,6 +1,7 @@
 //! The `Source` gRPC service, which streams shard snapshots and log entries to backups. It runs on the peer port, like
 //! `Admin`.
 
+use std::future::Future;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -89,18 +90,14 @@ impl Source for BackupSource {
         if let Some(record) = record {
             record.end(Code::Ok);
         }
-        let (parts, queue) = mpsc::channel(QUEUE_MAX);
-        tokio::spawn(async move {
+        Ok(transfer(&group, |parts| async move {
             if parts.send(Ok(SnapshotPart { kind: Some(snapshot_part::Kind::Start(start)) })).await.is_err() {
-                return;
+                return Ok(());
             }
-            let Ok(Some(second)) = requests.message().await else { return };
-            let Some(copy_snapshot_request::Kind::Files(files)) = second.kind else { return };
-            if let Err(status) = send_files(SnapshotReader::of_files(checkpoint, &files.names), &parts).await {
-                parts.send(Err(status)).await.ok();
-            }
-        });
-        Ok(Response::new(ReceiverStream::new(queue).boxed()))
+            let Ok(Some(second)) = requests.message().await else { return Ok(()) };
+            let Some(copy_snapshot_request::Kind::Files(files)) = second.kind else { return Ok(()) };
+            send_files(SnapshotReader::of_files(checkpoint, &files.names), &parts).await
+        }))
     }
 
     async fn copy_log(&self, request: Request<CopyLogRequest>) -> Result<Response<Parts<LogPart>>, Status> {
@@ -116,16 +113,25 @@ impl Source for BackupSource {
         if row.access.is_retired && end <= from {
             return Ok(Response::new(futures::stream::iter([Ok(LogPart { time, ..LogPart::default() })]).boxed()));
         }
-        let (parts, queue) = mpsc::channel(QUEUE_MAX);
-        tokio::spawn(async move {
-            if let Err(status) =
-                send_log(&group, from..end, LogPart { entries: Vec::new(), time, is_idle }, &parts).await
-            {
-                parts.send(Err(status)).await.ok();
-            }
-        });
-        Ok(Response::new(ReceiverStream::new(queue).boxed()))
+        let (source, last) = (group.clone(), LogPart { entries: Vec::new(), time, is_idle });
+        Ok(transfer(&group, |parts| async move { send_log(&source, from..end, last, &parts).await }))
     }
+}
+
+/// Streams the parts that `send` reads from a replica, and then its error, if any.
+fn transfer<T: Send + 'static, F: Future<Output = Result<(), Status>> + Send + 'static>(
+    group: &Group,
+    send: impl FnOnce(mpsc::Sender<Result<T, Status>>) -> F,
+) -> Response<Parts<T>> {
+    let (parts, queue) = mpsc::channel(QUEUE_MAX);
+    let sent = group.transfers.clone().run_until_cancelled_owned(send(parts.clone()));
+    tokio::spawn(async move {
+        let sent = sent.await.unwrap_or_else(|| Err(Status::unavailable("the replica is being replaced; try again")));
+        if let Err(status) = sent {
+            parts.send(Err(status)).await.ok();
+        }
+    });
+    Response::new(ReceiverStream::new(queue).boxed())
 }
 
 fn unavailable(error: crate::RouteError) -> Status {

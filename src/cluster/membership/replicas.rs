@@ -86,6 +86,7 @@ async fn create_missing(server: &Arc<Server>, busy: &Busy) -> Result<(), OpenErr
 /// Starts a replica, unless it has to wait for its first rows. One that starts empty gets them from its leader.
 async fn create(server: &Arc<Server>, rows: &Rows, shard: u32) -> Result<(), OpenError> {
     let (groups, place) = (&server.groups, rows.placements.get(&shard).cloned().unwrap_or_default());
+    groups.end_transfers(shard);
     if !groups.close_shard(shard).await? || (place.from_backup && !groups.has_data(shard)) {
         return Ok(());
     }
