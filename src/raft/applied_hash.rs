@@ -45,7 +45,7 @@ fn encode(entries: Vec<AppliedHash>) -> Option<Bytes> {
     Some(AppliedHashes { entries }.encode_to_vec().into())
 }
 
-/// Returns the hashes for a replica's status. They end with those of the latest terms, the oldest last.
+/// Returns the hashes for a replica's status.
 pub(super) fn reported(stored: &Meta) -> Vec<AppliedHash> {
     let terms = decode(stored.terms.as_ref()).into_iter().rev().take(TERM_ENDS_REPORTED);
     decode(stored.hashes.as_ref()).into_iter().chain(terms).collect()

@@ -80,13 +80,16 @@ impl Groups {
         [unconfirmed, group.log.committed(), group.applied()].into_iter().flatten().max_by_key(|id| id.index)
     }
 
-    /// Returns whether a replica has acknowledged entries that are not in `history`, another replica's [`Group::applied_hashes`].
+    /// Returns whether a replica has acknowledged entries that are not in `history`, another replica's
+    /// [`Group::all_applied_hashes`].
     /// After a rollback, that is also assumed of a replica which ends before the terms that `history` covers.
     pub fn may_differ(&self, group: &Group, history: &[AppliedHash]) -> bool {
         let Some(last) = self.last_acknowledged(group) else { return false };
-        let is_too_old = history.last().is_some_and(|oldest_term| last.index < oldest_term.index);
+        let mut later = history.iter().filter(|entry| entry.index >= last.index).peekable();
+        let is_too_old =
+            later.peek().is_some() && later.all(|entry| (entry.term, entry.leader) != (last.term, last.leader));
         history.iter().any(|entry| exclude_each_other(applied_hash::id(entry), last))
-            || applied_hash::difference(&group.applied_hashes(), history).is_some()
+            || applied_hash::difference(&group.all_applied_hashes(), history).is_some()
             || (is_too_old && self.keeps_unconfirmed.load(Ordering::Relaxed))
     }
 

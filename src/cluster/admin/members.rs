@@ -1,5 +1,6 @@
 //! The RPCs that change a cluster's nodes, leaders, survival goal and format.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use everstep_raft::Origin;
@@ -36,17 +37,19 @@ impl AdminService {
         }
         self.server.note_uptime_from(&request.origin, node, request.uptime.as_ref());
         let cluster = self.server.directory.cluster();
-        let live = self
-            .server
-            .shards()
-            .filter_map(|shard| Some((shard, self.server.groups.group(shard)?.all_applied_hashes())));
-        let hashes = live.chain(rows.splits.iter().map(|split| (split.parent, rows.hashes_of(split.parent))));
-        let hashes = request
-            .wants_hashes
-            .then(|| hashes.map(|(shard, entries)| (shard, admin::AppliedHashes { entries })).collect());
+        let asked = BTreeSet::from_iter(request.hashes_of);
+        let splits = Vec::from_iter(rows.splits.iter().filter(|split| asked.contains(&split.parent)).cloned());
+        let mut hashes = BTreeMap::new();
+        for shard in self.server.shards().filter(|shard| asked.contains(shard)) {
+            hashes.extend(self.server.groups.group(shard).map(|group| (shard, group.all_applied_hashes())));
+        }
+        for split in &splits {
+            let last = membership::last_hashes(&self.server, split.parent);
+            hashes.insert(split.parent, last.map_err(|error| Status::unavailable(error.to_string()))?);
+        }
         Ok(admin::GreetResponse {
-            hashes: hashes.unwrap_or_default(),
-            splits: rows.splits.iter().filter(|_| request.wants_hashes).cloned().collect(),
+            hashes: hashes.into_iter().map(|(shard, entries)| (shard, admin::AppliedHashes { entries })).collect(),
+            splits,
             opening: cluster.is_none() && self.server.is_opening(),
             cluster_id: cluster.map(|cluster| cluster.cluster_id.clone()).unwrap_or_default(),
             known: rows.nodes.contains(&node),

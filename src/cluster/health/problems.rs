@@ -9,8 +9,9 @@ use statemachine::access::RECOVERED;
 use statemachine::quarantine::describe;
 use statemachine::state::MemberState;
 
+use super::status::backup_of;
 use super::{divergence, liveness, round_trips, survival};
-use crate::{failover, lack_of_room, member_state, ReadOnly, SYSTEM_SHARD};
+use crate::{failover, lack_of_room, member_state, ReadOnly};
 
 /// Minimum number of voters with which a shard survives the loss of one voter.
 pub const VOTERS_MIN: usize = 3;
@@ -215,8 +216,7 @@ fn unfenced_primary(status: &ClusterStatusResponse) -> Option<String> {
 }
 
 fn lost_writes(status: &ClusterStatusResponse) -> Option<String> {
-    let leader = status.shards.iter().find(|shard| shard.shard == SYSTEM_SHARD)?.leader;
-    let backup = status.nodes.iter().find(|node| node.node_id == leader)?.backup.as_ref()?;
+    let backup = backup_of(status)?;
     backup.went_back.then(|| format!("the backup has writes that the cluster lacks: {}", backup.error))
 }
 

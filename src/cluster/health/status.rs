@@ -16,7 +16,7 @@ use statemachine::{state, tables, Format};
 use super::links::status_request;
 use crate::membership::{self, Rows};
 use crate::quarantine::failed_entries::Undecided;
-use crate::{ReadOnly, Server};
+use crate::{ReadOnly, Server, SYSTEM_SHARD};
 
 /// How long to wait for a node's response, on top of its usual round-trip time, before the node counts as down.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
@@ -272,6 +272,12 @@ fn note_missing_backup(nodes: &mut [admin::NodeStatus], leader: u64) {
         );
         node.backup.get_or_insert(admin::BackupStatus { error, time, ..Default::default() });
     }
+}
+
+/// Returns the status of the continuous backup, which the system shard's leader runs.
+pub(crate) fn backup_of(status: &admin::ClusterStatusResponse) -> Option<&admin::BackupStatus> {
+    let leader = status.shards.iter().find(|shard| shard.shard == SYSTEM_SHARD)?.leader;
+    status.nodes.iter().find(|node| node.node_id == leader)?.backup.as_ref()
 }
 
 /// Returns false for the status of a node that is starting, and knows neither the shards nor the members yet.

@@ -116,7 +116,7 @@ async fn unknown_member(server: &Server, plan: &Bootstrap, known: &BTreeSet<u64>
         Answer::Nobody | Answer::Silence => true,
     };
     loop {
-        let request = || GreetRequest { wants_hashes: true, ..Default::default() };
+        let request = || GreetRequest { hashes_of: vec![SYSTEM_SHARD], ..Default::default() };
         let answers = join_all(listed(plan).iter().map(|address| greet_with(address, server, request()))).await;
         let caller = server.directory.peers.identity().early_caller().filter(|node| !known.contains(node));
         let member = answers.iter().find_map(member_in).or(caller);

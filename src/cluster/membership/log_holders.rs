@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use proto::everstep::admin::v1::ClusterStatusResponse;
 use statemachine::state::MemberState;
 
-use super::{member_state, pacing, Rows};
+use super::splits::failing_backup;
+use super::{member_state, Rows};
 use crate::health::liveness::is_up;
 use crate::{failover, SYSTEM_SHARD};
 
@@ -45,7 +46,7 @@ pub fn wait_for_backup(status: &ClusterStatusResponse) -> Option<String> {
     let mut leaving = status.nodes.iter().filter(|node| member_state(&node.member) == MemberState::Leaving);
     let (node, shard) = leaving.find_map(|node| Some((node.node_id, only_on(&all(status), node.node_id)?)))?;
     let wait = format!("node {node} stays until the backup has copied its log of shard {shard}");
-    Some(match pacing::backup_of(status).filter(|backup| !backup.error.is_empty()) {
+    Some(match failing_backup(status) {
         Some(_) => format!("{wait}, but the backup fails: mend it, or stop the node and accept a gap"),
         None => wait,
     })

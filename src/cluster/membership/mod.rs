@@ -55,6 +55,7 @@ pub use log_holders::wait_for_backup;
 pub use pacing::lack_of_room;
 pub(crate) use pacing::room_for_all;
 pub(crate) use request_checks::{draining, goal_without, removal, survival, transfer, Objection};
+pub(crate) use revived_parent::last_hashes;
 pub(crate) use rows::Rows;
 use statemachine::state::{Member, MemberState};
 

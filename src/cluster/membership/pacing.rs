@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proto::everstep::admin::v1::{BackupStatus, ClusterStatusResponse, NodeStatus};
+use proto::everstep::admin::v1::{ClusterStatusResponse, NodeStatus};
 use statemachine::split::layout;
 
 use super::plan::{voter_count, PlanInput};
@@ -99,12 +99,6 @@ pub(super) fn too_many_replicas(node: u64) -> String {
 /// Returns a node's free disk space beyond its reserve.
 pub(super) fn usable(node: &NodeStatus) -> u64 {
     node.disk_free_bytes.saturating_sub(node.disk_reserve_bytes)
-}
-
-/// Returns the status of the continuous backup, which the system shard's leader runs.
-pub(super) fn backup_of(status: &ClusterStatusResponse) -> Option<&BackupStatus> {
-    let leader = status.shards.first()?.leader;
-    status.nodes.iter().find(|node| node.node_id == leader)?.backup.as_ref()
 }
 
 /// Returns the free space that new files of this size need. Compactions write them a second time.

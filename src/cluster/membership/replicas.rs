@@ -15,11 +15,12 @@ use everstep_storage::{StoreError, FIRST_ENTRY};
 use futures::future::try_join_all;
 use parking_lot::Mutex;
 use proto::everstep::admin::v1::admin_client::AdminClient;
-use proto::everstep::admin::v1::{GreetRequest, ShardStatus};
+use proto::everstep::admin::v1::{AppliedHash, GreetRequest, ShardStatus};
 use statemachine::split::layout;
 use tokio::time::{sleep, timeout, timeout_at, Instant};
 
-use super::{origin, revived_parent, Rows};
+use super::revived_parent::{last_hashes, stop_if_revived};
+use super::{origin, Rows};
 use crate::{Server, Target, Traffic, SYSTEM_SHARD};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -94,7 +95,8 @@ async fn create(server: &Arc<Server>, rows: &Rows, shard: u32) -> Result<(), Ope
     if let (Some(split), true) = (split, groups.is_new(shard)?) {
         match groups.group(split.parent) {
             Some(parent) if server.directory.is_retired(parent.shard()) => {
-                revived_parent::stop_if_revived(server, rows, &parent, split);
+                let Ok(hashes) = last_hashes(server, split.parent) else { return Ok(()) };
+                stop_if_revived(server, &parent, split, &hashes);
                 let (store, directory, voters) =
                     (parent.store().clone(), groups.directory(shard), first_membership(&place.founders)?);
                 let built = blocking::spawn(move || store.build_child(&directory, shard, voters));
@@ -157,17 +159,21 @@ async fn drop_replica(server: &Arc<Server>, shard: u32) -> anyhow::Result<()> {
     if let Some(group) = groups.group(shard) {
         let rows = confirm_drop(server, shard).await?;
         let split = layout::end_of(&rows.splits, shard);
-        match split {
+        let history = match split {
             Some(split) => {
                 let mut children = split.children.iter().filter(|child| rows.needs_replica(node, child.shard));
                 ensure!(children.all(|child| groups.group(child.shard).is_some()), "a child is yet to be cloned");
-                revived_parent::keep_uncommitted(server, &rows, &group).await?;
+                last_hashes(server, shard)?
             }
             None => check_for_only_copy(server, &group).await?,
+        };
+        // What a retired shard has not committed comes after its split, and was refused.
+        if !server.directory.is_retired(shard) {
+            groups.keep_replaced(&group, history.iter().map(id).collect()).await?;
         }
         server.directory.remove(shard);
         groups.stop_shard(shard).await;
-        split.inspect(|split| revived_parent::stop_if_revived(server, &rows, &group, split));
+        split.inspect(|split| stop_if_revived(server, &group, split, &history));
     }
     ensure!(groups.close_shard(shard).await?, "it is still being read");
     confirm_drop(server, shard).await?;
@@ -184,9 +190,9 @@ async fn confirm_drop(server: &Arc<Server>, shard: u32) -> anyhow::Result<Rows> 
 }
 
 /// Stops the node if its group has gone back to an old disk image. No leader calls this replica any more, so nothing else
-/// would notice.
-async fn check_for_only_copy(server: &Server, group: &Group) -> anyhow::Result<()> {
-    let (shard, Some(last)) = (group.shard(), server.groups.last_acknowledged(group)) else { return Ok(()) };
+/// would notice. Returns the leader's hashes.
+async fn check_for_only_copy(server: &Server, group: &Group) -> anyhow::Result<Vec<AppliedHash>> {
+    let (shard, Some(last)) = (group.shard(), server.groups.last_acknowledged(group)) else { return Ok(Vec::new()) };
     let leader = server
         .directory
         .leader_of(shard)
@@ -194,8 +200,8 @@ async fn check_for_only_copy(server: &Server, group: &Group) -> anyhow::Result<(
         .context("it has no leader")?;
     let mut client =
         AdminClient::new(server.directory.connection(leader, Traffic::Polls)?).max_decoding_message_size(usize::MAX);
-    let mut answer =
-        timeout(TIMEOUT, client.greet(GreetRequest { wants_hashes: true, ..Default::default() })).await??.into_inner();
+    let request = GreetRequest { hashes_of: vec![shard], ..Default::default() };
+    let mut answer = timeout(TIMEOUT, client.greet(request)).await??.into_inner();
     let applied = answer.hashes.remove(&shard).unwrap_or_default().entries;
     if applied.iter().any(|entry| exclude_each_other(id(entry), last)) {
         server.groups.stop_diverged(&format!(
@@ -207,7 +213,7 @@ async fn check_for_only_copy(server: &Server, group: &Group) -> anyhow::Result<(
     // A group that has gone back to an earlier membership needs this vote, whatever the placement says.
     let has_vote = |seen: &ShardStatus| seen.shard == shard && seen.voters.contains(&server.directory.this_node());
     ensure!(!server.latest_status().shards.iter().any(has_vote), "it is still a voter");
-    Ok(server.groups.keep_replaced(group, applied.iter().map(id).collect()).await?)
+    Ok(applied)
 }
 
 /// Frees the space of the rows that splits have given to other shards, in one replica at a time.

@@ -3,35 +3,33 @@
 //! A voter that missed the split and one from an older disk image can be a majority of the parent. No other replica of it is left to
 //! compare with, so the system shard keeps the parent's last hashes (`everstep_raft::applied_hash`).
 
+use anyhow::Context;
+use bytes::Bytes;
 use everstep_base::simulation::{self, Safeguard};
 use everstep_raft::applied_hash::{self, id};
 use everstep_raft::Group;
 use everstep_storage::{ReadView, StoppedNode};
 use proto::everstep::admin::v1::AppliedHash;
-use statemachine::split;
 use statemachine::state::Split;
+use statemachine::{split, tables};
 
-use super::Rows;
-use crate::Server;
+use crate::{Server, SYSTEM_SHARD};
+
+/// Returns the last hashes of a split shard. A recovery can finish a split without them.
+pub(crate) fn last_hashes(server: &Server, parent: u32) -> anyhow::Result<Vec<AppliedHash>> {
+    let system = server.directory.local(SYSTEM_SHARD).context("the system shard is not open")?;
+    Ok(applied_hash::decode(tables::last_hashes(&system, parent)?.map(Bytes::from).as_ref()))
+}
 
 /// Stops the node if its replica of the parent has committed entries that the children lack.
-pub(super) fn stop_if_revived(server: &Server, rows: &Rows, parent: &Group, split: &Split) {
-    let hashes = rows.hashes_of(split.parent);
+pub(super) fn stop_if_revived(server: &Server, parent: &Group, split: &Split, hashes: &[AppliedHash]) {
     // Rows that cannot be read are the copy of nothing.
-    let verdict = by_rows(&parent.read_view(), split, &hashes).unwrap_or(Some(false));
-    if verdict.unwrap_or_else(|| server.groups.may_differ(parent, &hashes))
+    let verdict = by_rows(&parent.read_view(), split, hashes).unwrap_or(Some(false));
+    if verdict.unwrap_or_else(|| server.groups.may_differ(parent, hashes))
         && !simulation::omits(Safeguard::DivergenceChecks)
     {
         server.groups.stop_diverged(&format!("shard {} has gone on here after the cluster had split it", split.parent));
     }
-}
-
-/// Sets aside the entries of an unretired parent that the children lack, and that this node never saw committed.
-pub(super) async fn keep_uncommitted(server: &Server, rows: &Rows, parent: &Group) -> std::io::Result<()> {
-    if server.directory.is_retired(parent.shard()) {
-        return Ok(());
-    }
-    server.groups.keep_replaced(parent, rows.hashes_of(parent.shard()).iter().map(id).collect()).await
 }
 
 /// Returns whether a stopped node's replica of the parent, which is committed up to the index `last`, has gone on.

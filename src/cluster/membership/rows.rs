@@ -2,9 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
-use everstep_raft::applied_hash;
-use proto::everstep::admin::v1::AppliedHash;
 use statemachine::split::layout;
 use statemachine::state::{Member, MemberState, Placement, SlotRange, Split, Survival};
 use statemachine::system::placement::has_replicas_on_voters;
@@ -22,7 +19,6 @@ pub(crate) struct Rows {
     pub(crate) placements: BTreeMap<u32, Placement>,
     pub(crate) ranges: Vec<SlotRange>,
     pub(crate) splits: Vec<Split>,
-    pub(crate) last_hashes: BTreeMap<u32, Bytes>,
     pub(crate) planned_split: Option<Split>,
     pub(crate) wanted_shards: u32,
     pub(crate) replicas_on_voters: bool,
@@ -41,7 +37,6 @@ impl Rows {
             ranges: tables::slot_ranges(rows)?,
             replicas_on_voters: has_replicas_on_voters(&cluster),
             splits: cluster.splits,
-            last_hashes: cluster.last_hashes,
             planned_split: cluster.planned_split,
             wanted_shards: cluster.wanted_shards,
             survival: cluster.survival.unwrap_or_default(),
@@ -71,11 +66,6 @@ impl Rows {
 
     pub(crate) fn is_split(&self, shard: u32) -> bool {
         layout::end_of(&self.splits, shard).is_some()
-    }
-
-    /// Returns the last hashes of a split shard. A recovery can finish a split without them.
-    pub(crate) fn hashes_of(&self, parent: u32) -> Vec<AppliedHash> {
-        applied_hash::decode(self.last_hashes.get(&parent))
     }
 
     /// Returns the splits whose parents are not dropped yet.

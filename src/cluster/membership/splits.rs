@@ -21,6 +21,7 @@ use statemachine::tables;
 use tokio::time::{sleep, timeout_at, Instant};
 
 use super::{pacing, Rows};
+use crate::health::status::backup_of;
 use crate::{failover, survival, NodeState, ReadOnly, Server, SYSTEM_SHARD};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -100,8 +101,8 @@ pub(crate) fn overcrowded(status: &ClusterStatusResponse, splits: &[Split]) -> O
     status.nodes.iter().find(is_overcrowded).map(|node| pacing::too_many_replicas(node.node_id))
 }
 
-fn failing_backup(status: &ClusterStatusResponse) -> Option<String> {
-    let backup = pacing::backup_of(status)?;
+pub(super) fn failing_backup(status: &ClusterStatusResponse) -> Option<String> {
+    let backup = backup_of(status)?;
     (!backup.error.is_empty()).then(|| format!("the backup fails: {}", backup.error))
 }
 
@@ -175,7 +176,7 @@ pub fn advice(status: &ClusterStatusResponse) -> Vec<String> {
 /// Returns the next op of the system shard's leader.
 pub(super) fn next_op(server: &Server, rows: &Rows, status: &ClusterStatusResponse) -> Option<Kind> {
     if let Some(split) = rows.unfinished_splits().next() {
-        let backup = server.backup_status().or_else(|| pacing::backup_of(status).cloned());
+        let backup = server.backup_status().or_else(|| backup_of(status).cloned());
         let backup = backup.filter(|_| matches!(server.directory.read_only(), None | Some(ReadOnly::Sealed)));
         let is_copied = backup.is_none_or(|backup| backup.splits as usize >= rows.splits.len());
         let children_run = split.children.iter().all(|child| !rows.is_unfounded(child.shard));
@@ -218,7 +219,7 @@ async fn retire(server: &Server, group: &Group) -> anyhow::Result<()> {
     let (shard, rows) = (group.shard(), server.directory.rows());
 
     if let Some(split) = split::retirement(&group.read_view())? {
-        let (applied, entries) = (group.read_view().applied()?, group.applied_hashes());
+        let (applied, entries) = (group.read_view().applied()?, group.all_applied_hashes());
         ensure!(
             entries.first().map(|last| last.index) >= applied.map(|last| last.index),
             "its hashes are behind its rows"

@@ -16,13 +16,15 @@ use crate::state::{Cluster, Placement, Split};
 use crate::tables::{self, Table};
 use crate::Context;
 
-const HASHES_BYTES_MAX: usize = 2048;
+/// Room for all the terms that a replica stores (`everstep_raft::applied_hash`).
+const HASHES_BYTES_MAX: usize = 128 << 10;
 
 pub fn change(ctx: &mut Context<'_, '_>, op: &ChangeShards) -> Decided<answer::Kind> {
     let Some(mut cluster) = tables::cluster(ctx.txn)? else { return refuse("there is no cluster yet") };
     let is_split = |shard| layout::end_of(&cluster.splits, shard).is_some();
     match &op.step {
         None => return refuse("the op has no step"),
+        Some(_) if op.hashes.len() > HASHES_BYTES_MAX => return refuse("the op has too many hashes"),
         Some(Step::Want(count)) => cluster.wanted_shards = layout::SHARDS_MAX.min(*count),
         Some(Step::Finish(split)) if is_split(split.parent) => {}
         Some(Step::Plan(split) | Step::Finish(split)) if !fits(ctx, &cluster, split)? => {
@@ -59,10 +61,7 @@ pub fn change(ctx: &mut Context<'_, '_>, op: &ChangeShards) -> Decided<answer::K
             }
             cluster.planned_split.take_if(|planned| planned.parent == split.parent);
             cluster.splits.push(split.clone());
-            match op.hashes.len() {
-                1..=HASHES_BYTES_MAX => cluster.last_hashes.insert(split.parent, op.hashes.clone()),
-                _ => cluster.last_hashes.remove(&split.parent),
-            };
+            tables::put_last_hashes(ctx.txn, split.parent, &op.hashes);
         }
         Some(Step::Drop(shard)) if is_split(*shard) => tables::delete_placement(ctx.txn, *shard),
         Some(Step::Drop(shard)) => return refuse(format!("shard {shard} was not split")),
@@ -89,6 +88,9 @@ pub(super) fn reset(
     let before = tables::placements(ctx.txn)?;
     let mut shards = Vec::from_iter(before.iter().map(|place| place.shard));
     if let Some(Layout { splits, backup, .. }) = found {
+        for undone in cluster.splits.iter().filter(|split| !splits.contains(split)) {
+            tables::put_last_hashes(ctx.txn, undone.parent, &[]);
+        }
         (cluster.splits, cluster.restored_from) = (splits.clone(), backup.clone());
         (cluster.planned_split, cluster.wanted_shards) = (None, 0);
         tables::clear(ctx.txn, Table::SlotRange)?;

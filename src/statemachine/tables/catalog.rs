@@ -92,6 +92,7 @@ tables! {
     SystemCall = 33, Owned, Nowhere, None;
     Member = 34, Owned, Nowhere, None;
     Placement = 35, Owned, Nowhere, None;
+    LastHashes = 36, Owned, Nowhere, None;
     Callback = 42, OfRun, Start, Some(Shape::CALLBACK);
     CallbackReady = 43, Queue, BeforeEnd(26), None;
     Deadline = 48, Queue, BeforeEnd(34), None;

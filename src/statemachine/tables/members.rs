@@ -1,9 +1,10 @@
 //! Tables of the system shard for nodes and the placement of replicas. Key layouts after [0xFFFF][table]:
 //!
-//! | table     | key         | value            |
-//! |-----------|-------------|------------------|
-//! | Member    | node id u64 | state::Member    |
-//! | Placement | shard u32   | state::Placement |
+//! | table      | key             | value                 |
+//! |------------|-----------------|-----------------------|
+//! | Member     | node id u64     | state::Member         |
+//! | Placement  | shard u32       | state::Placement      |
+//! | LastHashes | split shard u32 | `ChangeShards.hashes` |
 
 use proto::Message;
 
@@ -50,6 +51,19 @@ pub fn delete_placement(txn: &mut Txn<'_>, shard: u32) {
     txn.delete(key(Table::Placement).raw(&shard.to_be_bytes()).done());
 }
 
+pub fn last_hashes(kv: &dyn Kv, shard: u32) -> Result<Option<Vec<u8>>, Fault> {
+    kv.get(&key(Table::LastHashes).raw(&shard.to_be_bytes()).done())
+}
+
+/// Deletes the row if `hashes` is empty.
+pub fn put_last_hashes(txn: &mut Txn<'_>, shard: u32, hashes: &[u8]) {
+    let key = key(Table::LastHashes).raw(&shard.to_be_bytes()).done();
+    match hashes {
+        [] => txn.delete(key),
+        _ => txn.put(key, hashes.to_vec()),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -62,10 +76,12 @@ mod tests {
         let mut txn = Txn::new(&base);
         put_member(&mut txn, &state::Member { node_id: 4, draining: true, ..Default::default() });
         put_placement(&mut txn, &state::Placement { shard: 2, voters: vec![1, 4], version: 3, ..Default::default() });
+        put_last_hashes(&mut txn, 2, &[7]);
         let writes: Vec<_> = txn.into_writes().into_iter().collect();
-        let expected: [(Vec<u8>, Option<Vec<u8>>); 2] = [
+        let expected: [(Vec<u8>, Option<Vec<u8>>); 3] = [
             (vec![0xff, 0xff, 34, 0, 0, 0, 0, 0, 0, 0, 4], Some(vec![8, 4, 32, 1])),
             (vec![0xff, 0xff, 35, 0, 0, 0, 2], Some(vec![8, 2, 18, 2, 1, 4, 24, 3])),
+            (vec![0xff, 0xff, 36, 0, 0, 0, 2], Some(vec![7])),
         ];
         assert_eq!(writes, expected);
         kv.write(writes);

@@ -46,7 +46,7 @@ pub use deadlines::{DeadlineKey, DeadlineKind};
 pub use deployments::*;
 pub use history::{append_batch, batch_at_or_before, event, read_batches, read_batches_up_to, HistoryBatch};
 pub use keys::{id_bytes, id_text, id_time, prefix_end, queue_of_key, queue_of_range, KeyReader, KeyWriter, RunKey};
-pub use members::{delete_member, delete_placement, member, members, placement, placements, put_member, put_placement};
+pub use members::*;
 pub use nexus::*;
 pub use nexus_standalone::*;
 pub use outbound::{CallbackKey, NexusKey, OutboundKey, ReadyPage};

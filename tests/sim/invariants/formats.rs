@@ -11,7 +11,8 @@ use crate::{require, Checked};
 const NAME: &str = "formats";
 
 /// The tables that the first format does not have.
-const NEWER_TABLES: [(Table, Rule); 33] = [
+const NEWER_TABLES: [(Table, Rule); 34] = [
+    (Table::LastHashes, Rule::Splits),
     (Table::Posting, Rule::ListIndex),
     (Table::PostingsMade, Rule::ListIndex),
     (Table::Schedule, Rule::Schedules),

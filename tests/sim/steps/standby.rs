@@ -14,13 +14,14 @@ use crate::{require, sound, Checked, Random, World};
 
 const NAME: &str = "standby";
 /// The tables that describe a cluster's own nodes and log.
-const OWN: [Table; 7] = [
+const OWN: [Table; 8] = [
     Table::ShardTime,
     Table::Standby,
     Table::Cluster,
     Table::Node,
     Table::Member,
     Table::Placement,
+    Table::LastHashes,
     Table::RefusedEntry,
 ];
 

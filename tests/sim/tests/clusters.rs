@@ -137,7 +137,12 @@ fn a_backlog_lacks_no_shard() {
 #[test]
 fn a_revived_parent_is_reported() {
     passes(&["1000044"], "splits");
-    passes(&["1000144"], "splits");
+    passes(&["1000184"], "splits");
+}
+
+#[test]
+fn replicas_move_past_a_hung_leader() {
+    passes(&["1000074"], "faults");
 }
 
 #[test]

@@ -83,7 +83,7 @@ impl Neighbours {
     }
 
     pub(super) async fn greet_with(&self, address: &str, request: GreetRequest) -> Option<GreetResponse> {
-        let mut client = AdminClient::new(self.connect(address).await.ok()?);
+        let mut client = AdminClient::new(self.connect(address).await.ok()?).max_decoding_message_size(usize::MAX);
         let answer = timeout(ANSWER_TIMEOUT, client.greet(request)).await.ok()?.ok()?.into_inner();
         Some(answer).filter(|answer| !answer.cluster_id.is_empty())
     }

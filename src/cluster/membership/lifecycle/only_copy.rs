@@ -20,7 +20,10 @@ use crate::membership::revived_parent;
 #[boxed]
 pub async fn refuse_only_copy(neighbours: &Neighbours, directory: &Path) -> anyhow::Result<bool> {
     let origin = Origin::parse(&identity::recorded_cluster(directory)?.unwrap_or_default());
-    let ask = |address| neighbours.greet_with(address, GreetRequest { wants_hashes: true, ..Default::default() });
+    let shards = blocking::in_place(|| committed(directory, true)).unwrap_or_default();
+    let hashes_of = Vec::from_iter(shards.into_iter().map(|(shard, _)| shard));
+    let ask =
+        |address| neighbours.greet_with(address, GreetRequest { hashes_of: hashes_of.clone(), ..Default::default() });
     let answers = join_all(neighbours.others().map(String::as_str).map(ask)).await.into_iter().flatten();
     let answers: Vec<_> = answers.filter(|answer| origin.agrees(&Origin::parse(&answer.origin))).collect();
     let splits = answers.iter().map(|answer| &answer.splits[..]).max_by_key(|splits| splits.len()).unwrap_or_default();

@@ -85,6 +85,34 @@ pub(super) async fn come_to_rest(site: &Site) -> ClusterStatusResponse {
     .await
 }
 
+/// A leader whose disk hangs leaves its streams open. Its former followers must still drop their replicas, and create them again.
+pub async fn replicas_move_past_a_hung_leader() {
+    let site = Site::new(1..=5, None).with_one_shard();
+    bring_up(&site).await;
+    set_replicas(&site, Replicas::All).await;
+    let leader = come_to_rest(&site).await.shards[1].leader;
+    let _load = Load::start(&site.nodes, 100);
+    seconds(2).await;
+    faults::inject([Fault::Disk(leader, DiskFault::Hangs(None))]).await;
+    let others = Vec::from_iter(site.nodes.iter().copied().filter(|node| *node != leader));
+    for replicas in [Replicas::Voters, Replicas::All] {
+        let ask =
+            async || within(20, admin(others[0]).set_replicas(SetReplicasRequest { replicas: replicas.into() })).await;
+        eventually(60, "progress", async || ask().await.map_err(|error| error.message().to_owned())).await;
+        eventually(90, "progress", async || {
+            let voters = status(others[0]).await?.shards.swap_remove(1).voters;
+            let is_stored =
+                |node: &&u64| ReplicaDirectory::list(&machines::data_dir(**node).join("state")).contains(&1);
+            let wrong =
+                others.iter().find(|node| is_stored(node) != (replicas == Replicas::All || voters.contains(node)));
+            wrong.map_or(Ok(()), |node| Err(format!("n{node} does not follow {replicas:?}")))
+        })
+        .await;
+    }
+    faults::heal();
+    come_to_rest(&site).await;
+}
+
 async fn replicas_of(node: u64) -> Vec<ReplicaStatus> {
     let nodes = status(node).await.unwrap_or_default().nodes;
     nodes.into_iter().filter(|other| other.node_id == node).flat_map(|own| own.replicas).collect()

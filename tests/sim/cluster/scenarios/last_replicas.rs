@@ -12,11 +12,26 @@ use crate::machines::{self, data_dir, exit_of};
 use crate::operator::{admin, bring_up, eventually, seconds, status, within};
 use crate::site::Site;
 use crate::workers::client;
-use crate::world::{pick, require};
+use crate::world::{self, pick, require};
 
-/// Two voters return from images of the time before a split, and acknowledge a write in the parent. With `crashes`, neither may know
-/// afterwards that the write is committed. `elections` lie between the images and the split.
-pub async fn revived_parent(crashes: bool, elections: usize) {
+async fn remove(at: u64, node_id: u64) {
+    let ask = async || within(20, admin(at).remove_node(RemoveNodeRequest { node_id, ..Default::default() })).await;
+    eventually(60, "progress", async || ask().await.map_err(|error| error.message().to_owned())).await;
+}
+
+/// How the nodes that have revived a shard meet their cluster again.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Ending {
+    Return,
+    /// Neither may know that its last write is committed.
+    Crash,
+    /// The cluster has removed both since the split.
+    AreRemoved,
+}
+
+/// Two voters return from images of the time before a split, and acknowledge a write in the parent. `elections` lie between the
+/// images and the split.
+pub async fn revived_parent(ending: Ending, elections: usize) {
     let site = Site::new(1..=5, None).with_one_shard();
     let voters = come_to_rest(&site).await.shards.pop().expect("there are shards").voters;
     let (old, image) = ([voters[0], voters[1]], |node| data_dir(node).with_extension("image"));
@@ -31,17 +46,24 @@ pub async fn revived_parent(crashes: bool, elections: usize) {
     }
     ask_for_shards(&site, 2).await;
     come_to_rest(&site).await;
+    if ending == Ending::AreRemoved {
+        for node in old {
+            remove(voters[2], node).await;
+        }
+        seconds(30).await;
+    }
     faults::inject(old.map(Fault::PoweredOff)).await;
     faults::heal();
     faults::inject(cut_off(&site, &old)).await;
     for node in old {
         machines::copy(&image(node), &data_dir(node));
+        world::with(|world| world.machine(node).exit = None);
         site.start(node).await;
     }
     let start =
         async || load::start_order(client(pick(&old)), "late", "nobody").await.map_err(|error| error.to_string());
     eventually(60, "progress", start).await;
-    if crashes {
+    if ending == Ending::Crash {
         faults::inject(old.map(Fault::PoweredOff)).await;
     }
     faults::heal();
@@ -49,7 +71,7 @@ pub async fn revived_parent(crashes: bool, elections: usize) {
     seconds(30).await;
     let mut said = Vec::from_iter(old.into_iter().filter_map(exit_of));
     said.extend(status(voters[2]).await.iter().flat_map(problems));
-    let is_reported = said.iter().any(|line| line.contains("has gone on") || line.contains("replaced entries"));
+    let is_reported = said.iter().any(|line| line.contains("only copy") || line.contains("replaced entries"));
     require(is_reported, "safety", || format!("the late write is lost in silence: {said:?}"));
 }
 
@@ -65,9 +87,7 @@ pub async fn uncopied_log(restarts: bool) {
     load.pause.set(0);
     add_nodes(&mut site, 3).await;
     for node_id in 1..=if restarts { 2 } else { 3 } {
-        let remove =
-            async || within(20, admin(4).remove_node(RemoveNodeRequest { node_id, ..Default::default() })).await;
-        eventually(60, "progress", async || remove().await.map_err(|error| error.message().to_owned())).await;
+        remove(4, node_id).await;
         site.nodes.retain(|node| *node != node_id);
     }
     seconds(20).await;

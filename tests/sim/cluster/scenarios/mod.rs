@@ -10,6 +10,7 @@ mod lost_disks;
 mod mishaps;
 mod settings;
 
+use self::last_replicas::Ending;
 use crate::faults::Fault;
 
 /// The seeds from this one on move replicas and split shards.
@@ -90,6 +91,7 @@ pub async fn of_seed(seed: u64) {
 }
 
 async fn of_growth(seed: u64) {
+    let elections = if seed % 200 > 100 { 12 } else { 0 };
     match seed % 10 {
         0 => growth::under_faults(&[3600]).await,
         1 | 2 => growth::under_faults(&[1, 4]).await,
@@ -97,9 +99,10 @@ async fn of_growth(seed: u64) {
         4 if seed % 100 == 14 => growth::restored_node_is_joined_without_room().await,
         4 if seed % 100 == 24 => growth::full_cluster_grows().await,
         4 if seed % 100 == 34 => growth::backlog_without_a_shard().await,
-        4 if seed % 50 == 44 => {
-            last_replicas::revived_parent(seed % 100 == 94, if seed % 200 > 100 { 12 } else { 0 }).await
-        }
+        4 if seed % 100 == 44 => last_replicas::revived_parent(Ending::Return, elections).await,
+        4 if seed % 100 == 94 => last_replicas::revived_parent(Ending::Crash, elections).await,
+        4 if seed % 100 == 84 => last_replicas::revived_parent(Ending::AreRemoved, elections).await,
+        4 if seed % 100 == 74 => growth::replicas_move_past_a_hung_leader().await,
         4 if seed % 100 == 54 => last_replicas::uncopied_log(false).await,
         4 if seed % 100 == 64 => last_replicas::uncopied_log(true).await,
         4 => growth::restored_within_a_split().await,
