@@ -11,6 +11,7 @@ use everstep_storage::StoreError;
 use parking_lot::Mutex;
 use proto::everstep::admin::v1::BackupStatus;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::admin::failover::FailoverState;
 use crate::health::links::Links;
@@ -29,6 +30,8 @@ pub struct Server {
     pub groups: Arc<Groups>,
     pub(crate) tasks: Tasks,
     pub(crate) metadata: NodeMetadata,
+    /// `None` once the bootstrap has ended.
+    pub(crate) starting_since: Mutex<Option<Instant>>,
     pub(crate) draining: Draining,
     pub(crate) alarms: watch::Sender<Alarms>,
     pub(crate) founders: Mutex<Founders>,
@@ -60,6 +63,7 @@ impl Server {
             router: Router::new(options, Box::new(server.clone())),
             metadata,
             uptimes,
+            starting_since: Mutex::new(Some(Instant::now())),
             draining: Draining::default(),
             alarms: watch::Sender::default(),
             round_trips: RoundTrips::default(),

@@ -108,6 +108,8 @@ pub fn problems(status: &ClusterStatusResponse) -> Vec<String> {
     if problems.is_empty() {
         problems = lacking_redundancy(status);
         problems.extend(missing_link(status));
+        let starting = status.nodes.iter().filter(|node| node.is_slow_to_start);
+        problems.extend(starting.map(|node| format!("node {} is still starting, and serves no clients", node.node_id)));
     }
     problems.extend(
         [fencing_error(status), claim_on_primary(status), unfenced_primary(status), lost_writes(status)]

@@ -20,6 +20,8 @@ use crate::{ReadOnly, Server, SYSTEM_SHARD};
 
 /// How long to wait for a node's response, on top of its usual round-trip time, before the node counts as down.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
+/// A start that takes longer is a problem.
+const START_TIME: Duration = Duration::from_secs(5);
 /// Maximum number of quarantined subjects listed in a cluster status.
 const QUARANTINED_MAX: usize = 20;
 
@@ -79,7 +81,7 @@ impl Server {
             started: metadata.started,
             replicas: self.groups.groups().into_iter().filter_map(if_kept).collect(),
             draining: self.draining.is_set(),
-
+            is_slow_to_start: self.starting_since.lock().is_some_and(|since| since.elapsed() >= START_TIME),
             pid: std::process::id(),
             chaos: metadata.chaos,
             settings_version: self.directory.live.version(),

@@ -143,8 +143,15 @@ pub async fn bootstrap(server: &Arc<Server>, plan: &Bootstrap) -> Result<(), Boo
     server.tasks.spawn("location", store_location(server.clone(), plan.clone()));
     server.tasks.spawn("check for another cluster", super::superseded::stop_if_superseded(server.clone()));
     if server.directory.read_only().is_none() {
-        return create_namespaces(server, plan).await;
+        create_namespaces(server, plan).await?;
+    } else {
+        create_namespaces_later(server, plan);
     }
+    server.starting_since.lock().take();
+    Ok(())
+}
+
+fn create_namespaces_later(server: &Arc<Server>, plan: &Bootstrap) {
     let (later, plan) = (server.clone(), plan.clone());
     server.tasks.spawn("first namespaces", async move {
         later.directory.until_running().await;
@@ -152,7 +159,6 @@ pub async fn bootstrap(server: &Arc<Server>, plan: &Bootstrap) -> Result<(), Boo
             tracing::error!(%error, "cannot create the configured namespaces");
         }
     });
-    Ok(())
 }
 
 /// Asks the other nodes whether this node may take part with its configuration and data directory. `earlier` is the
@@ -312,11 +318,14 @@ async fn wait_for_cluster(
     let mut changed = server.directory.row_versions.watch_cluster();
     loop {
         changed.mark_unchanged();
-        if let Some(cluster) = stored(server)? {
+        let cluster = stored(server)?;
+        // Rows from before a recovery may name shards that it has given up.
+        let is_current = |cluster: &Arc<_>| server.directory.uuid().is_none_or(|uuid| uuid == origin::uuid_of(cluster));
+        if let Some(cluster) = cluster.clone().filter(is_current) {
             server.directory.row_versions.cluster_changed();
             return Ok(cluster);
         }
-        if system.is_leader() {
+        if cluster.is_none() && system.is_leader() {
             let format = first_format(server).await;
             let init = init_cluster(server, plan, format);
             match server.router.propose(Target::System, init, Instant::now() + PROPOSE_TIMEOUT).await {

@@ -50,8 +50,8 @@ impl ReadOnly {
         match self {
             Self::Frozen => "the cluster was restored with --frozen, and answers only reads",
             Self::AwaitsNodes => {
-                "the cluster was restored, and answers only reads until a majority of its `peers` has joined: start them with \
-                 empty data directories"
+                "the cluster was restored, and answers only reads until a majority of its `peers` has joined and every shard has \
+                 a second voter: start them with empty data directories"
             }
             Self::Unchecked => "the cluster waits for its backup storage to say whether a standby was promoted",
             Self::Standby => "the cluster is a standby, and answers only reads until it is promoted",

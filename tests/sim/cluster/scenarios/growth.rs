@@ -341,6 +341,43 @@ pub async fn recovered_from_several_nodes(are_pods: bool) {
     checks::nothing_is_lost(&site, &load, until).await;
 }
 
+/// One survivor has a shard from before its split. The other knows of the split, and has no child.
+pub async fn recovery_undoes_a_split() {
+    let mut site = Site::new(1..=5, None).with_one_shard();
+    let voters = come_to_rest(&site).await.shards.swap_remove(1).voters;
+    let (old, image) = (voters[0], machines::data_dir(voters[0]).with_extension("image"));
+    machines::copy_at_rest(&machines::data_dir(old), &image);
+    ask_for_shards(&site, 2).await;
+    come_to_rest(&site).await;
+    faults::inject(site.nodes.iter().map(|&node| Fault::PoweredOff(node))).await;
+    faults::heal();
+    machines::copy(&image, &machines::data_dir(old));
+    let other = site.nodes.iter().copied().find(|node| *node != old).expect("there are five");
+    for shard in [2, 3] {
+        let directory = ReplicaDirectory::new(&machines::data_dir(other).join("state"), shard);
+        directory.begin_drop().and_then(|()| directory.finish_drop()).expect("it is written");
+    }
+    site.nodes = vec![old, other];
+    site.forget_founders();
+    let open = |&node: &u64| {
+        Recovery::open(&machines::data_dir(node), node, &site.config(node).cluster_id).expect("it is stopped")
+    };
+    let surveys = Vec::from_iter(site.nodes.iter().map(|node| open(node).survey().clone()));
+    for recovery in site.nodes.iter().map(open) {
+        let plan = recovery.plan(surveys.clone()).expect("the parent is left");
+        recovery.run(plan).expect("it is written");
+    }
+    site.start_all().await;
+    for node in [old, other] {
+        let id = format!("at {node}");
+        let start = async || load::start_order(client(node), &id, "nobody").await.map_err(|error| error.to_string());
+        eventually(60, "progress", start).await;
+    }
+    add_nodes(&mut site, 1).await;
+    ask_for_shards(&site, 2).await;
+    come_to_rest(&site).await;
+}
+
 /// Gives a stopped node a tombstone and an empty replica of the next shards, as a split does whose children are lost.
 pub(super) fn leave_traces_of_children(node: u64, last_shard: u32) {
     let directory = machines::data_dir(node);
