@@ -323,8 +323,8 @@ impl Group {
         self.is_leader.load(Ordering::Relaxed)
     }
 
-    /// Allows or forbids this replica to lead. A leader that must not lead falls silent, so that the others elect another
-    /// one. Unlike a transfer, this needs nothing from its disk.
+    /// Allows or forbids this replica to lead. A leader that must not lead falls silent, and calls an election. Unlike a transfer,
+    /// this needs nothing from its disk.
     pub fn allow_leading(&self, is_allowed: bool) {
         self.may_lead.store(is_allowed, Ordering::Relaxed);
     }

@@ -112,6 +112,7 @@ impl Groups {
         tokio::spawn(
             stop.clone().run_until_cancelled_owned(reclaim::run(Arc::downgrade(&groups), groups.identity.node)),
         );
+        tokio::spawn(stop.clone().run_until_cancelled_owned(maintenance::probe_disk(Arc::downgrade(&groups))));
         tokio::spawn(maintenance::run(Arc::downgrade(&groups), stop));
         Ok(groups)
     }
@@ -238,7 +239,7 @@ impl Groups {
             opened_at: Instant::now(),
             last_contact: AtomicU64::new(0),
         });
-        tokio::spawn(heartbeats::run(Arc::downgrade(&group), self.opened_at, self.config.heartbeat));
+        tokio::spawn(heartbeats::run(Arc::downgrade(&group), network.clone(), self.opened_at, self.config.heartbeat));
         tokio::spawn(waiting_leader::run(Arc::downgrade(&group), network, group.failed_entries.watch()));
         self.lock().insert(shard, group.clone());
         self.identity.open();

@@ -15,6 +15,9 @@ use std::time::Duration;
 
 use tokio::time::{interval_at, timeout, Instant, MissedTickBehavior};
 
+use super::network::Factory;
+use super::transfer::call_election;
+use super::types::RaftVote;
 use super::{status, Group};
 
 /// Length of a leader's heartbeat pause after it loses its quorum, in multiples of `raft.election_max`: enough for two
@@ -22,7 +25,7 @@ use super::{status, Group};
 const PAUSE: u32 = 4;
 
 /// Runs a group's heartbeat timer until the group ends. Groups with the same `start` send their heartbeats together.
-pub(super) async fn run(group: Weak<Group>, start: Instant, interval: Duration) {
+pub(super) async fn run(group: Weak<Group>, network: Factory, start: Instant, interval: Duration) {
     let mut rounds = interval_at(start, interval);
     rounds.set_missed_tick_behavior(MissedTickBehavior::Skip);
     // Time without a quorum is counted in heartbeat rounds, so that a pause of this process does not count.
@@ -46,8 +49,14 @@ pub(super) async fn run(group: Weak<Group>, start: Instant, interval: Duration) 
         if steps_down && !group.is_stepping_down.load(Ordering::Relaxed) {
             tracing::debug!(shard = group.shard, "stepping down: no quorum answers this leader in time");
         }
-        let steps_down = steps_down || !group.may_lead();
-        group.is_stepping_down.store(steps_down, Ordering::Relaxed);
+        let is_unfit = !group.may_lead();
+        let steps_down = steps_down || is_unfit;
+        if !group.is_stepping_down.swap(steps_down, Ordering::Relaxed) && leads && is_unfit {
+            // Otherwise the followers would wait for the end of the lease and for an election timeout.
+            let status = group.status();
+            let vote = RaftVote::new_committed(status.term, group.node);
+            tokio::spawn(call_election(network.clone(), status, vote, group.config.election_max));
+        }
         if leads && !steps_down && group.raft.trigger().heartbeat().await.is_err() {
             return;
         }

@@ -17,7 +17,7 @@ const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 /// Rounds between two extra snapshots while disk space is short. A snapshot keeps table files alive that have been compacted since, so
 /// replacing the groups' snapshots in turn frees space.
 const ROUNDS_PER_SNAPSHOT: usize = 10;
-const ROUNDS_PER_PROBE: usize = 2;
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Runs until `stop` is cancelled or the groups are dropped.
 pub async fn run(groups: Weak<Groups>, stop: CancellationToken) {
@@ -36,9 +36,6 @@ pub async fn run(groups: Weak<Groups>, stop: CancellationToken) {
         }
         let is_turn = disk != DiskState::Enough && round.is_multiple_of(ROUNDS_PER_SNAPSHOT);
         let in_turn = if is_turn { all.get(round / ROUNDS_PER_SNAPSHOT % all.len().max(1)) } else { None };
-        if round.is_multiple_of(ROUNDS_PER_PROBE) && disk == DiskState::Enough {
-            probe_disk(&groups);
-        }
         let statuses: Vec<GroupStatus> = all.iter().map(|group| group.status()).collect();
         update_gauges(&statuses);
         all.iter().zip(&statuses).for_each(|(group, status)| group.recent_commits.note(status.committed));
@@ -64,11 +61,21 @@ pub(super) fn jitter(key: impl Hash) -> u64 {
     BuildHasherDefault::<DefaultHasher>::default().hash_one(key) % 100
 }
 
-/// Makes a stall show while nothing is written.
-fn probe_disk(groups: &Groups) {
-    if let Some(group) = groups.group(0).filter(|_| groups.disk_speed() == DiskSpeed::Normal) {
+/// Makes a stall show while nothing is written, or only snapshots and flushes, which may take long on a good disk too. Runs until the
+/// groups are dropped.
+pub(super) async fn probe_disk(groups: Weak<Groups>) {
+    loop {
+        periodic::wait(PROBE_INTERVAL).await;
+        let Some(groups) = groups.upgrade() else { return };
+        let is_well = groups.disk() == DiskState::Enough && groups.disk_speed() == DiskSpeed::Normal;
+        let Some(group) = groups.group(0).filter(|_| is_well) else { continue };
         // Fails only while the node stops.
         group.log.probe_disk().ok();
+        let (waits, directory) = (groups.resources().waits.clone(), groups.directory(0));
+        drop((group, groups));
+        // The state stores may be on another device than the log. Their own writes report any error.
+        let _wait = waits.begin();
+        blocking::spawn(move || directory.sync()).await.ok();
     }
 }
 

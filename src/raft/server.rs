@@ -291,6 +291,10 @@ async fn answer(groups: &Groups, request: peer::ControlRequest) -> Result<contro
             let response = raft.pre_vote(vote_from_peer(&request)).await.map_err(|error| error.to_string())?;
             Ok(control_reply::Kind::Vote(vote_to_peer(&response)))
         }
+        // A request without a last entry only calls an election, and its sender has not checked this replica.
+        Some(control_request::Kind::Transfer(request)) if request.last.is_none() && !group.may_lead() => {
+            Err("this replica must not lead".to_owned())
+        }
         Some(control_request::Kind::Transfer(request)) => {
             let last = request.last.as_ref().map(codec::log_id_from_peer);
             let from = codec::vote_from_peer(request.from.as_ref());

@@ -8,12 +8,16 @@ use std::time::Duration;
 
 use everstep_base::boxed;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::RaftMetrics;
+use openraft::impls::EmptyNode;
+use openraft::network::RPCOption;
+use openraft::raft::TransferLeaderRequest;
+use openraft::{RaftMetrics, RaftNetworkFactory, RaftNetworkV2};
 use parking_lot::Mutex;
 use tokio::time::{timeout, Instant};
 
-use super::types::{RaftLogId, TypeConfig};
-use super::{ChangeError, Group};
+use super::network::Factory;
+use super::types::{RaftLogId, RaftVote, TypeConfig};
+use super::{ChangeError, FollowerStatus, Group, GroupStatus};
 
 /// How long a voter counts as slow, so that the next transfers go to others.
 const SLOW_FOR: Duration = Duration::from_secs(3);
@@ -66,5 +70,25 @@ impl Group {
             }
             _ => Err(ChangeError::NotLeader { leader: self.leader() }),
         }
+    }
+}
+
+/// Returns the followers that have answered within `time`.
+pub(super) fn answering(status: &GroupStatus, time: Duration) -> impl Iterator<Item = &FollowerStatus> {
+    status
+        .followers
+        .iter()
+        .filter(move |follower| follower.silent_millis.is_some_and(|silent| Duration::from_millis(silent) < time))
+}
+
+/// Asks the answering voter with the longest log to start an election at once. It need not win. Unlike a transfer, this needs nothing from
+/// the disk of the leader, which has this `status` and `vote`.
+pub(super) async fn call_election(mut network: Factory, status: GroupStatus, vote: RaftVote, election_max: Duration) {
+    let voters = answering(&status, election_max).filter(|follower| status.voters.contains(&follower.node));
+    let Some(voter) = voters.max_by_key(|follower| follower.matching).map(|follower| follower.node) else { return };
+    let mut client = network.new_client(voter, &EmptyNode::default()).await;
+    let request = TransferLeaderRequest::new(vote, voter, None);
+    if let Err(error) = client.transfer_leader(request, RPCOption::new(election_max)).await {
+        tracing::debug!(shard = status.shard, voter, %error, "cannot ask for an election");
     }
 }

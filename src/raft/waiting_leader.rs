@@ -11,14 +11,14 @@ use std::time::Duration;
 
 use openraft::impls::EmptyNode;
 use openraft::network::RPCOption;
-use openraft::raft::TransferLeaderRequest;
 use openraft::{RaftNetworkFactory, RaftNetworkV2};
 use tokio::sync::watch;
 
 use super::machine::to_openraft;
 use super::network::Factory;
+use super::transfer::{answering, call_election};
 use super::types::RaftVote;
-use super::{FailedEntry, FollowerStatus, Group, GroupStatus};
+use super::{FailedEntry, Group};
 
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -46,11 +46,8 @@ async fn serve_followers(group: Arc<Group>, network: &mut Factory, served: &mut 
     let vote = RaftVote::new_committed(status.term, group.node);
     drop(group);
     let Some(snapshot) = checkpoint.and_then(|checkpoint| to_openraft(checkpoint).ok()) else { return };
-    let answers = |follower: &&FollowerStatus| {
-        follower.silent_millis.is_some_and(|silent| Duration::from_millis(silent) < config.election_max)
-    };
     let mut needs_election = false;
-    for follower in status.followers.iter().filter(answers).filter(|follower| follower.matching < status.purged) {
+    for follower in answering(&status, config.election_max).filter(|follower| follower.matching < status.purged) {
         if let Entry::Vacant(unserved) = served.entry(follower.node) {
             let mut client = network.new_client(follower.node, &EmptyNode::default()).await;
             let option = RPCOption::new(config.snapshot_timeout);
@@ -61,19 +58,8 @@ async fn serve_followers(group: Arc<Group>, network: &mut Factory, served: &mut 
         }
         needs_election |= served.get(&follower.node) == Some(&status.term);
     }
-    if let Some(voter) = best_voter(&status, answers).filter(|_| needs_election) {
-        // Trigger an election: only a new term makes openraft abandon its own stuck snapshot transfer and send the
-        // entries after the snapshot. The chosen voter need not win.
-        let mut client = network.new_client(voter, &EmptyNode::default()).await;
-        let request = TransferLeaderRequest::new(vote, voter, None);
-        if let Err(error) = client.transfer_leader(request, RPCOption::new(config.election_max)).await {
-            tracing::debug!(shard = status.shard, voter, %error, "cannot ask for an election; trying again");
-        }
+    if needs_election {
+        // Only a new term makes openraft abandon its own stuck snapshot transfer and send the entries after the snapshot.
+        call_election(network.clone(), status, vote, config.election_max).await;
     }
-}
-
-/// Returns the responsive voter with the longest matching log, other than this node.
-fn best_voter(status: &GroupStatus, answers: impl Fn(&&FollowerStatus) -> bool) -> Option<u64> {
-    let voters = status.followers.iter().filter(answers).filter(|follower| status.voters.contains(&follower.node));
-    voters.max_by_key(|follower| follower.matching).map(|follower| follower.node)
 }

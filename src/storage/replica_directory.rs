@@ -34,6 +34,10 @@ impl ReplicaDirectory {
         super::options::create_dir(&self.0).map_err(failed)
     }
 
+    pub fn sync(&self) -> Result<(), StoreError> {
+        sync_dir(&self.0).map_err(failed)
+    }
+
     /// Returns an unused path at which to build the store.
     pub fn staging(&self) -> Result<PathBuf, StoreError> {
         self.remove(NEW).map(|()| self.0.with_extension(NEW))

@@ -141,6 +141,16 @@ fn a_revived_parent_is_reported() {
 }
 
 #[test]
+fn an_idle_node_notices_that_its_state_stores_hang() {
+    passes(&["500"], "faults");
+}
+
+#[test]
+fn a_recovery_undoes_a_split() {
+    passes(&["1000097"], "splits");
+}
+
+#[test]
 fn replicas_move_past_a_hung_leader() {
     passes(&["1000074"], "faults");
 }

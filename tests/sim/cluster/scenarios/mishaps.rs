@@ -67,6 +67,23 @@ pub async fn election_on_a_hung_disk() {
     checks::safety(&site, &load).await;
 }
 
+/// A leader has nothing to apply, its log can be synced, and elections take as long as they can.
+pub async fn idle_state_stores_hang() {
+    let site = Site::new(1..=3, None).with_round_trip(Duration::from_millis(500));
+    bring_up(&site).await;
+    sleep(Duration::from_secs(30) + world::up_to(2000)).await;
+    let hung = checks::shards(&site).await[1].leader;
+    faults::inject([Fault::Disk(hung, DiskFault::Hangs(Some(DiskAccess::Other)))]).await;
+    seconds(10).await;
+    let status = operator::status(hung % 3 + 1).await.expect("that node works");
+    let said = everstep_cluster::problems(&status);
+    require(said.contains(&format!("the disk of node {hung} is stalled")), "truth", || format!("{said:?}"));
+    let has_moved = status.shards.iter().all(|shard| ![0, hung].contains(&shard.leader));
+    require(has_moved, "progress", || format!("n{hung} has no successor 10 s after its disk has hung"));
+    faults::heal();
+    bring_up(&site).await;
+}
+
 /// The two voters that are left answer each other too late for heartbeats, unless a fourth node relays.
 pub async fn slow_link_in_the_only_majority() {
     let site = Site::new(1..=4, None);

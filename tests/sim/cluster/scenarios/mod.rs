@@ -59,6 +59,7 @@ pub async fn of_seed(seed: u64) {
     let hides_replicas = seed / 10 % 3 == 2;
     match seed % 10 {
         0 if seed.is_multiple_of(1000) => mishaps::election_on_a_hung_disk().await,
+        0 if seed % 1000 == 500 => mishaps::idle_state_stores_hang().await,
         0 => mishaps::run(&[3600], hides_replicas).await,
         1 => mishaps::run(&[1, 4], hides_replicas).await,
         3 if seed % 20 == 13 => mishaps::busy_workers().await,
@@ -107,6 +108,7 @@ async fn of_growth(seed: u64) {
         4 if seed % 100 == 64 => last_replicas::uncopied_log(true).await,
         4 => growth::restored_within_a_split().await,
         5 | 6 => growth::with_a_standby().await,
+        7 if seed % 100 == 97 => growth::recovery_undoes_a_split().await,
         7 => growth::recovered_from_several_nodes(seed % 20 == 7).await,
         8 => growth::stale_voter_meets_a_new_replica().await,
         _ => growth::founder_without_its_shards().await,
