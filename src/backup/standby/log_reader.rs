@@ -1,6 +1,7 @@
 //! Reads one shard's log from a backup while it grows, a limited amount ahead of the standby.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use anyhow::{anyhow, bail, ensure};
 use bytes::Bytes;
@@ -12,6 +13,7 @@ use statemachine::split::FIRST_INDEX;
 use statemachine::standby::{Replay, Standby};
 use statemachine::tables::ShardRow;
 use statemachine::{op, shard_row_for, Format};
+use tokio::time::Instant;
 
 use crate::checks::read_segment;
 use crate::objects::{Description, LogName, Progress, ShardObjects, CLUSTER};
@@ -19,6 +21,10 @@ use crate::Storage;
 
 /// No further segment is read while this many bytes of entries wait.
 const AHEAD_BYTES: usize = 8 << 20;
+/// Nor after this time, because a promotion waits only while the standby advances.
+const AHEAD_TIME: Duration = Duration::from_secs(10);
+/// Lets a standby keep up although each request takes longer than the primary needs for a segment.
+const SMALL_SEGMENTS_AT_ONCE: usize = 8;
 /// Target size of one `Replay` op. A larger entry has an op of its own.
 const REPLAY_BYTES: usize = 64 << 10;
 /// How far before the wanted entry each listing begins. The entry usually begins a segment, and a listing of the whole
@@ -55,17 +61,28 @@ impl LogReader {
         reached: i64,
         format: Format,
     ) -> anyhow::Result<i64> {
+        let (began, mut are_small) = (Instant::now(), false);
         while self.next() <= progress.last {
             // Later entries may have the same time as the last one.
             let until = self.shard_row.time.saturating_sub(1);
-            if until > reached && self.waiting.iter().map(|(_, entry)| entry.len() + 1).sum::<usize>() >= AHEAD_BYTES {
+            let bytes = self.waiting.iter().map(|(_, entry)| entry.len() + 1).sum::<usize>();
+            if until > reached && (bytes >= AHEAD_BYTES || began.elapsed() >= AHEAD_TIME) {
                 return Ok(until.min(progress.until));
             }
-            let name = self.next_segment(storage).await?;
-            let Some(entries) = read_segment(storage, &self.folder, name).await? else {
-                bail!("{storage}/{}/{} is missing or damaged", self.folder, name.path());
-            };
-            blocking::in_place(|| self.add(entries, format))?;
+            let mut names = vec![self.next_segment(storage).await?];
+            if are_small {
+                let due = self.listed.iter().take_while(|name| name.first <= progress.last).count();
+                names.extend(self.listed.drain(..due.min(SMALL_SEGMENTS_AT_ONCE - 1)));
+            }
+            let read = try_join_all(names.iter().map(|name| read_segment(storage, &self.folder, *name))).await?;
+            for (name, entries) in names.into_iter().zip(read) {
+                let Some(entries) = entries else {
+                    bail!("{storage}/{}/{} is missing or damaged", self.folder, name.path());
+                };
+                let bytes = entries.iter().map(|entry| entry.payload.len()).sum::<usize>();
+                are_small = bytes <= AHEAD_BYTES / SMALL_SEGMENTS_AT_ONCE;
+                blocking::in_place(|| self.add(entries, format))?;
+            }
         }
         if progress.has_ended {
             // A refused entry may have a later time than the one that has retired the shard.

@@ -146,6 +146,11 @@ fn an_idle_node_notices_that_its_state_stores_hang() {
 }
 
 #[test]
+fn a_standby_catches_up_through_a_slow_bucket() {
+    passes(&["39"], "promotions");
+}
+
+#[test]
 fn a_recovery_undoes_a_split() {
     passes(&["1000097"], "splits");
 }

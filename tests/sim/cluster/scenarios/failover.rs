@@ -170,6 +170,20 @@ pub async fn planned(primary: &Site, standby: &Site) -> Option<Duration> {
     None
 }
 
+/// Each request of the standby takes as long as the primary needs for three segments.
+pub async fn far_behind_a_slow_bucket() {
+    let (primary, standby) = (Site::new(1..=3, Some(1)).with_one_shard(), Site::new(101..=101, None));
+    bring_up(&primary).await;
+    let _load = Load::start(&primary.nodes, 500);
+    restore(&standby, true).await;
+    faults::inject([Fault::Bucket(101, BucketFault::Refuses)]).await;
+    seconds(60).await;
+    faults::heal();
+    faults::inject([Fault::Bucket(101, BucketFault::Slow(3000))]).await;
+    let promoted = eventually(0, "progress", async || promote(&standby, true).await).await;
+    require(promoted.is_complete, "safety", || "the promotion has left log behind".into());
+}
+
 async fn beside_a_running_primary(primary: &Site, standby: &Site) -> Option<Duration> {
     let has_lease = primary.config(primary.nodes[0]).backup.lease;
     if has_lease {
