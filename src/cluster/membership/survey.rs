@@ -108,7 +108,7 @@ fn choose(surveys: &[Survey]) -> Result<(Vec<Split>, BTreeMap<u32, Kept>), Strin
         let older = replicas().find(|(_, replica)| splits.values().any(|split| is_parent(split, replica.shard)));
         let older = older.map(|(node, replica)| {
             format!(". Node {node} has shard {} from before its split: to go on from there, leave out the surveys of the nodes that \
-                     have its children", replica.shard)
+                     have its children. That loses all writes to the children", replica.shard)
         });
         return Err(format!(
             "there is no replica of the shards {}, nor of any split from them: add the surveys of other \
