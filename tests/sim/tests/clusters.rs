@@ -137,6 +137,7 @@ fn a_backlog_lacks_no_shard() {
 #[test]
 fn a_revived_parent_is_reported() {
     passes(&["1000044"], "splits");
+    passes(&["1000144"], "splits");
     passes(&["1000184"], "splits");
 }
 

@@ -71,7 +71,8 @@ pub async fn revived_parent(ending: Ending, elections: usize) {
     seconds(30).await;
     let mut said = Vec::from_iter(old.into_iter().filter_map(exit_of));
     said.extend(status(voters[2]).await.iter().flat_map(problems));
-    let is_reported = said.iter().any(|line| line.contains("only copy") || line.contains("replaced entries"));
+    let report = if ending == Ending::AreRemoved { "its cluster lacks entry" } else { "has gone on" };
+    let is_reported = said.iter().any(|line| line.contains(report) || line.contains("replaced entries"));
     require(is_reported, "safety", || format!("the late write is lost in silence: {said:?}"));
 }
 
