@@ -2,7 +2,7 @@
 
 `nodes` compares the busiest of nine nodes with the busiest of three, at the same rate and two shards for each node.
 `split` fills the only shard of three nodes with open workflows, and splits it into four under load.
-A failed workflow ends the run.
+A failed workflow ends the run, and so does an overloaded machine.
 """
 
 import argparse
@@ -20,6 +20,8 @@ from bench_fleet import Rounds, Server, cell, everstep, measure, ratio, table
 
 # Long enough for the leaders to spread, and for the workers' caches and polls to settle.
 WARM_UP_SECONDS = 8
+# A higher median shows a backlog, whose workflows the figures would lack.
+OVERLOAD_MS = 500
 
 
 def cluster(server: Server, *words: str) -> str:
@@ -42,6 +44,8 @@ def one_round(server: Server, queues: int, rate: float, seconds: int) -> dict[st
     before = {node: stored_bytes(node) for node in pathlib.Path(server.data).glob("node-*/")}
     flags = ["-queues", str(queues), "-warm-up", f"{WARM_UP_SECONDS}s", "-duration", f"{seconds}s"]
     report = measure(server, f"hello:{rate * len(before)}/s", len(before), flags)
+    if report["p50_ms"] > OVERLOAD_MS:
+        sys.exit(f"the median workflow on {len(before)} nodes took {report['p50_ms']:.0f} ms: lower --rate")
     grown = max(stored_bytes(node) - size for node, size in before.items())
     return report | {"bytes": grown / (rate * len(before) * (WARM_UP_SECONDS + seconds))}
 
@@ -96,7 +100,7 @@ def split(runs: int, rate: float, seconds: int) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(prog="scripts/bench-scale", description=__doc__)
     parser.add_argument("what", choices=["nodes", "split"])
-    parser.add_argument("--rate", type=float, default=4, help="workflows per second for each node")
+    parser.add_argument("--rate", type=float, default=3, help="workflows per second for each node")
     parser.add_argument("--seconds", type=int, default=20)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--runs", type=int, default=1_000_000, help="workflows in the shard that is split")
