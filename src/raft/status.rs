@@ -48,6 +48,12 @@ pub struct FollowerStatus {
     pub is_late: bool,
 }
 
+impl FollowerStatus {
+    pub fn has_answered_within(&self, time: Duration) -> bool {
+        self.silent_millis.is_some_and(|silent| Duration::from_millis(silent) <= time)
+    }
+}
+
 /// Returns true if a quorum has answered this leader within the given time.
 pub(super) fn has_quorum(group: &Group, within: Duration) -> bool {
     let receiver = group.raft.metrics();

@@ -75,10 +75,7 @@ impl Group {
 
 /// Returns the followers that have answered within `time`.
 pub(super) fn answering(status: &GroupStatus, time: Duration) -> impl Iterator<Item = &FollowerStatus> {
-    status
-        .followers
-        .iter()
-        .filter(move |follower| follower.silent_millis.is_some_and(|silent| Duration::from_millis(silent) < time))
+    status.followers.iter().filter(move |follower| follower.has_answered_within(time))
 }
 
 /// Asks the answering voter with the longest log to start an election at once. It need not win. Unlike a transfer, this needs nothing from

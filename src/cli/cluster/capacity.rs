@@ -1,6 +1,7 @@
 //! `everstep cluster shards` and `everstep cluster replicas`, which let a cluster's capacity grow with its nodes.
 
 use std::cell::Cell;
+use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use everstep_base::output::Output;
@@ -13,6 +14,9 @@ use statemachine::state;
 
 use super::change::{report, wait, Waiting};
 use super::Nodes;
+
+/// Time after which every node that works has applied a change.
+const LAG_MAX: Duration = Duration::from_secs(10);
 
 #[derive(clap::Args)]
 pub(super) struct Shards {
@@ -75,10 +79,10 @@ impl Shards {
 }
 
 async fn wait_for_splits(nodes: &Nodes, count: u32, waiting: &Waiting, output: Output) -> anyhow::Result<()> {
-    // A node that is behind still shows the earlier number, so another one counts only after this one.
-    let was_set = Cell::new(false);
+    // A node that is behind still shows the earlier number, so a lower one counts only after this one, or after a while.
+    let (was_set, began) = (Cell::new(false), Instant::now());
     let is_over = |status: &ClusterStatusResponse| {
-        was_set.set(was_set.get() || status.wanted_shards >= count);
+        was_set.set(was_set.get() || status.wanted_shards >= count || began.elapsed() > LAG_MAX);
         was_set.get() && progress(status).is_none()
     };
     let missed = "the end of the splits was not seen, or another command intervened: see `everstep cluster status`";

@@ -225,9 +225,8 @@ async fn confirm_quorum(server: &Server, group: &Group, voters: &BTreeSet<u64>, 
 }
 
 fn has_quorum_within(time: Duration, voters: &BTreeSet<u64>, leader: u64, followers: &[FollowerStatus]) -> bool {
-    let has_responded =
-        |follower: &&FollowerStatus| follower.silent_millis.is_some_and(|millis| Duration::from_millis(millis) <= time);
-    let live = followers.iter().filter(has_responded).map(|follower| follower.node).chain([leader]);
+    let answering = followers.iter().filter(|follower| follower.has_answered_within(time));
+    let live = answering.map(|follower| follower.node).chain([leader]);
     has_quorum(voters, &live.collect())
 }
 

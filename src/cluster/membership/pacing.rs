@@ -91,8 +91,7 @@ pub(super) fn further_replicas(node: &NodeStatus) -> usize {
 
 pub(super) fn too_many_replicas(node: u64) -> String {
     format!(
-        "node {node} lacks the memory or the open files for so many replicas: give it 8 MiB and 72 files (`LimitNOFILE=`) for \
-         each, or add nodes"
+        "node {node} lacks the memory or the open files for so many replicas: give it 8 MiB and 72 files (`LimitNOFILE=`) for each"
     )
 }
 

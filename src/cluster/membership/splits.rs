@@ -98,7 +98,7 @@ pub(crate) fn overcrowded(status: &ClusterStatusResponse, splits: &[Split]) -> O
             own.len() >= max
         })
     };
-    status.nodes.iter().find(is_overcrowded).map(|node| pacing::too_many_replicas(node.node_id))
+    status.nodes.iter().find(is_overcrowded).map(|node| pacing::too_many_replicas(node.node_id) + ", or add nodes")
 }
 
 pub(super) fn failing_backup(status: &ClusterStatusResponse) -> Option<String> {
