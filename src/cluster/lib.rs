@@ -23,7 +23,7 @@ pub use admin::failover::Failover;
 pub use admin::service::AdminService;
 pub use everstep_base::clock::now;
 pub use health::alarms::Alarms;
-pub use health::problems::{problems, NodeState, VOTERS_MIN};
+pub use health::problems::{problems, removed_with_writes, NodeState, VOTERS_MIN};
 pub use health::status::{has_all_shards, NodeMetadata};
 pub use health::survival;
 pub use membership::balance::balance;

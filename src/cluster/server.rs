@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use crate::admin::failover::FailoverState;
 use crate::health::links::Links;
+use crate::health::removed::RemovedWithWrites;
 use crate::health::rollback::Uptimes;
 use crate::health::round_trips::RoundTrips;
 use crate::membership::Founders;
@@ -39,6 +40,7 @@ pub struct Server {
     pub(crate) links: Links,
     pub(crate) round_trips: RoundTrips,
     pub(crate) uptimes: Uptimes,
+    pub(crate) removed_with_writes: RemovedWithWrites,
     pub(crate) undecided: Undecided,
     /// The continuous backup's status. `None` if no continuous backup is configured.
     pub(crate) backup: Mutex<Option<BackupStatus>>,
@@ -53,6 +55,7 @@ impl Server {
         let failover = FailoverState::load(&metadata.data_dir)?;
         options.directory.require_lease(failover.needs_lease(metadata.wants_lease));
         let uptimes = Uptimes::load(&metadata, options.groups.log_store())?;
+        let removed_with_writes = RemovedWithWrites::load(&metadata.data_dir)?;
         if uptimes.own().doubts_log {
             options.groups.keep_unconfirmed_entries();
         }
@@ -63,6 +66,7 @@ impl Server {
             router: Router::new(options, Box::new(server.clone())),
             metadata,
             uptimes,
+            removed_with_writes,
             starting_since: Mutex::new(Some(Instant::now())),
             draining: Draining::default(),
             alarms: watch::Sender::default(),

@@ -70,7 +70,9 @@ pub async fn run(config: Config, member_file: Option<PathBuf>, stop: Cancellatio
     let ended = run_until_stopped(config.clone(), Bootstrap { member_file, ..plan(&config) }, stop).await;
     if ended.as_ref().is_err_and(|error| error.is::<Removed>()) {
         let neighbours = lifecycle::Neighbours::new(&config, Certificates::read(&config)?.connector);
-        lifecycle::refuse_only_copy(&neighbours, &config.data_dir).await?;
+        if !lifecycle::refuse_only_copy(&neighbours, &config.data_dir).await? {
+            tracing::warn!("no member has confirmed that it has this node's writes; start the node again to ask again");
+        }
     }
     ended
 }

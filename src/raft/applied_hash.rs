@@ -33,6 +33,20 @@ pub fn difference(ours: &[AppliedHash], theirs: &[AppliedHash]) -> Option<u64> {
     ours.iter().flat_map(|a| theirs.iter().filter(|b| differ(a, b)).map(|b| a.index.max(b.index))).min()
 }
 
+/// Returns whether `history` has passed an entry, but has nothing of the entry's term to show that it contains the entry.
+pub fn lacks_term_of(history: &[AppliedHash], entry: LogId) -> bool {
+    let mut later = history.iter().filter(|other| other.index >= entry.index).peekable();
+    // No leader has written the entries of term 0.
+    entry.term > 0
+        && later.peek().is_some()
+        && later.all(|other| (other.term, other.leader) != (entry.term, entry.leader))
+}
+
+/// Returns whether a replica may have dropped terms from its `history`. Otherwise it begins with the upgrade to version 0.4.0, or earlier.
+pub(super) fn is_full(history: &[AppliedHash]) -> bool {
+    history.len() >= TERM_ENDS_KEPT
+}
+
 pub fn id(entry: &AppliedHash) -> LogId {
     LogId { term: entry.term, leader: entry.leader, index: entry.index }
 }
@@ -116,6 +130,25 @@ mod tests {
         wrong[110].1 = 0;
         assert_eq!(difference(&applied(None, &right[..190], 9), &applied(None, &wrong[..140], 4)), Some(128));
         assert_eq!(difference(&applied(None, &right, 9), &applied(None, &wrong, 4)), Some(199));
+    }
+
+    #[test]
+    fn a_history_shows_an_entry_that_it_lacks_or_has_forgotten_its_term() {
+        let (mut meta, mut last) = (Meta::default(), None);
+        for term in 0..600 {
+            let entries = [0, 1, 2].map(|at| (LogId { term, leader: 1, index: 3 * term + at }, at));
+            meta.update(advance(last, &meta, &entries));
+            last = Some(entries[2].0);
+        }
+        let history = [decode(meta.hashes.as_ref()), decode(meta.terms.as_ref())].concat();
+        assert!(is_full(&history));
+        for term in 1..599 {
+            let (kept, lost) =
+                (LogId { term, leader: 1, index: 3 * term + 2 }, LogId { term, leader: 1, index: 3 * term + 3 });
+            let excludes = |entry| history.iter().any(|other| exclude_each_other(id(other), entry));
+            assert!(!excludes(kept) && (excludes(lost) || lacks_term_of(&history, lost)), "term {term}");
+            assert_eq!(lacks_term_of(&history, kept), term < 600 - 512 - 1, "term {term}");
+        }
     }
 
     #[test]

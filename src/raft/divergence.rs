@@ -64,13 +64,16 @@ impl Groups {
         let entries = Vec::from_iter(terms.iter().map(applied_hash::id).chain(last));
         self.keep_replaced(group, entries.clone()).await?;
         self.check(group, vote, entries.into_iter());
-        let difference = applied_hash::difference(&group.applied_hashes(), &terms);
-        if let Some(index) = difference.filter(|_| is_binding(group, vote)) {
+        if !is_binding(group, vote) {
+            return Ok(());
+        }
+        if let Some(index) = applied_hash::difference(&group.applied_hashes(), &terms) {
             let (leader, shard) = (vote.leader_id.node_id, group.shard);
             self.stop_diverged(&format!(
                 "node {leader} leads shard {shard}, and its entries up to {index} differ from those applied here"
             ));
         }
+        self.stop_if_too_old(group, &terms);
         Ok(())
     }
 
@@ -82,15 +85,21 @@ impl Groups {
 
     /// Returns whether a replica has acknowledged entries that are not in `history`, another replica's
     /// [`Group::all_applied_hashes`].
-    /// After a rollback, that is also assumed of a replica which ends before the terms that `history` covers.
     pub fn may_differ(&self, group: &Group, history: &[AppliedHash]) -> bool {
         let Some(last) = self.last_acknowledged(group) else { return false };
-        let mut later = history.iter().filter(|entry| entry.index >= last.index).peekable();
-        let is_too_old =
-            later.peek().is_some() && later.all(|entry| (entry.term, entry.leader) != (last.term, last.leader));
         history.iter().any(|entry| exclude_each_other(applied_hash::id(entry), last))
             || applied_hash::difference(&group.all_applied_hashes(), history).is_some()
-            || (is_too_old && self.keeps_unconfirmed.load(Ordering::Relaxed))
+    }
+
+    /// Stops the node if a replica that is about to be dropped or overwritten is too old to be compared with `history`. A history
+    /// that begins with an upgrade counts only after a rollback, because any node may have been away during the upgrade.
+    pub fn stop_if_too_old(&self, group: &Group, history: &[AppliedHash]) {
+        let Some(last) = self.last_acknowledged(group) else { return };
+        if applied_hash::lacks_term_of(history, last)
+            && (applied_hash::is_full(history) || self.keeps_unconfirmed.load(Ordering::Relaxed))
+        {
+            self.stop_diverged(&too_old(group.shard, last));
+        }
     }
 
     /// Checks entries of the log of the leader with this `vote`.
@@ -108,6 +117,14 @@ impl Groups {
             ));
         }
     }
+}
+
+/// Says why a replica that ends with the entry `last` cannot be compared.
+pub fn too_old(shard: u32, last: LogId) -> String {
+    format!(
+        "shard {shard} has had too many elections since entry {} to tell whether it still has that entry",
+        last.index
+    )
 }
 
 pub(super) fn stop(logs: &LogStore, what: &str) -> ! {

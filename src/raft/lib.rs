@@ -79,6 +79,7 @@ mod waiting_leader;
 // reaches these two through `crate::`, and the rest of this package through `super::`.
 pub use binary::Binary;
 pub use deferred_commit::Reader;
+pub use divergence::too_old;
 pub use error::{ChangeError, OpenError, ProposeError, ReadError};
 pub use everstep_base::config::RaftConfig;
 use everstep_base::{periodic, transport};

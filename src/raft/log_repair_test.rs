@@ -77,7 +77,7 @@ async fn a_log_with_a_tail_that_another_leader_replaced() {
 
 /// With a gap between snapshot and log, this node could not bring a lagging follower up to date.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_log_that_begins_after_the_snapshot() {
+async fn a_log_that_lacks_term_of_the_snapshot() {
     let directory = tempfile::tempdir().expect("a directory");
     let last = prepare(directory.path()).await;
     {

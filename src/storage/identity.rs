@@ -47,10 +47,14 @@ pub enum Note {
     Uptime,
     /// The surveys of a recovery from several nodes, until this node has done its part. Empty afterwards.
     Recovery,
+    /// The removed nodes that may have writes which the cluster lacks.
+    RemovedWithWrites,
+    /// The ends of this removed node's logs, once its cluster has confirmed that it has them.
+    ConfirmedEnds,
 }
 
 impl Note {
-    const ALL: [Self; 14] = [
+    const ALL: [Self; 16] = [
         Self::Founders,
         Self::Started,
         Self::Standby,
@@ -65,6 +69,8 @@ impl Note {
         Self::RestoredBy,
         Self::Uptime,
         Self::Recovery,
+        Self::RemovedWithWrites,
+        Self::ConfirmedEnds,
     ];
 
     pub fn file(self) -> &'static str {
@@ -83,6 +89,8 @@ impl Note {
             Self::RestoredBy => "restored-by",
             Self::Uptime => "uptime",
             Self::Recovery => "recovery",
+            Self::RemovedWithWrites => "removed-with-writes",
+            Self::ConfirmedEnds => "confirmed-ends",
         }
     }
 

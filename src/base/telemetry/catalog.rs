@@ -155,7 +155,7 @@ pub const ALL: &[Metric] = &[
     gauge(
         "everstep_entries_in_doubt",
         Unit::Count,
-        "Replaced log entries on this node that may have been acknowledged.",
+        "Replaced log entries on this node that may have been acknowledged, plus one for each removed node that has reported such entries.",
     ),
     gauge("everstep_fencing_fails", Unit::Count, "1 while this node cannot check whether a standby was promoted."),
     gauge(

@@ -1,6 +1,7 @@
-//! `everstep cluster disarm`: ends the alarm about replaced entries.
+//! `everstep cluster disarm`: ends the alarms about writes that the cluster may lack.
 
 use anyhow::Context;
+use everstep_cluster::removed_with_writes;
 use proto::everstep::admin::v1::DisarmRequest;
 
 use super::{refusal, Nodes};
@@ -16,20 +17,23 @@ pub(super) struct Disarm {
 
 impl Disarm {
     pub(super) async fn run(self) -> anyhow::Result<String> {
-        let mut alarmed = self.nodes.status().await?.nodes;
-        alarmed.retain(|node| node.entries_in_doubt > 0);
-        if !alarmed.is_empty() {
-            let counts = alarmed.iter().map(|node| format!("  node {}: {}\n", node.node_id, node.entries_in_doubt));
+        let status = self.nodes.status().await?;
+        let replaced = status.nodes.iter().filter(|node| node.entries_in_doubt > 0);
+        let counts = replaced.map(|node| format!("  node {}: {}\n", node.node_id, node.entries_in_doubt));
+        let removed = removed_with_writes(&status).into_iter().map(|node| format!("  on the removed node {node}\n"));
+        let alarms = String::from_iter(counts.chain(removed));
+        if !alarms.is_empty() {
             self.confirm.ask(&format!(
-                "Entries in doubt:\n{}Continue only if no disk was set back, or if you have repeated the requests that the \
-                 cluster lacks.\nThe entries are then deleted once they are seven days old.\n",
-                String::from_iter(counts)
+                "Entries in doubt:\n{alarms}Continue only if no disk was set back, or if you have repeated the requests that the \
+                 cluster lacks.\nThe members then delete their entries in doubt once they are seven days old.\n"
             ))?;
         }
         for (id, mut client) in self.nodes.all().await? {
-            if let Some(node) = alarmed.iter().find(|node| node.node_id == id) {
-                let disarmed = client.disarm(DisarmRequest { entries: node.entries_in_doubt }).await;
-                disarmed.map_err(refusal).with_context(|| format!("node {id}"))?;
+            let Some(node) = status.nodes.iter().find(|node| node.node_id == id) else { continue };
+            let request =
+                DisarmRequest { entries: node.entries_in_doubt, removed_with_writes: node.removed_with_writes.clone() };
+            if request != DisarmRequest::default() {
+                client.disarm(request).await.map_err(refusal).with_context(|| format!("node {id}"))?;
             }
         }
         Ok("no node that answers has entries in doubt".into())

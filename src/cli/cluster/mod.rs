@@ -103,7 +103,7 @@ enum Command {
     ///
     /// Run this command after a shard has lost acknowledged log entries. `recover` runs it automatically.
     Resync(change::Resync),
-    /// End the alarm about replaced log entries that may have been acknowledged.
+    /// End the alarms about log entries that may have been acknowledged, and that the cluster lacks.
     ///
     /// If a disk may have been set back, read them first with `everstep inspect DIRECTORY --truncated`.
     Disarm(disarm::Disarm),

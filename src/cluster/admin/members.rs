@@ -26,9 +26,14 @@ impl AdminService {
         let rows = self.server.directory.rows();
         let member = rows.members.get(&node);
         let origin = self.server.directory.peers.identity().origin();
-        let is_member = rows.nodes.contains(&node)
-            && member.is_some_and(|member| member.incarnation == request.incarnation)
-            && origin.agrees(&Origin::parse(&request.origin));
+        let is_ours = origin.agrees(&Origin::parse(&request.origin));
+        if is_ours && rows.members.contains_key(&request.removed_with_writes) {
+            let stored = self.server.alarm_for_removed(request.removed_with_writes).await;
+            stored.map_err(|error| Status::unavailable(error.to_string()))?;
+        }
+        let is_member = is_ours
+            && rows.nodes.contains(&node)
+            && member.is_some_and(|member| member.incarnation == request.incarnation);
         if is_member && !request.peer_address.is_empty() {
             self.server.directory.peers.addresses().set_reported(node, &request.peer_address);
         }
@@ -47,7 +52,9 @@ impl AdminService {
             let last = membership::last_hashes(&self.server, split.parent);
             hashes.insert(split.parent, last.map_err(|error| Status::unavailable(error.to_string()))?);
         }
+        let members = if asked.is_empty() { Vec::new() } else { self.server.directory.peers.nodes() };
         Ok(admin::GreetResponse {
+            peer_addresses: members.into_iter().map(|member| member.peer_address).collect(),
             hashes: hashes.into_iter().map(|(shard, entries)| (shard, admin::AppliedHashes { entries })).collect(),
             splits,
             opening: cluster.is_none() && self.server.is_opening(),

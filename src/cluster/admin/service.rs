@@ -241,6 +241,8 @@ impl AdminService {
             return Err(refused("further entries are in doubt by now; look at them first".into()));
         }
         self.server.judge_entries(Verdict::Cleared).await?;
+        let stored = self.server.disarm_for_removed(&request.removed_with_writes).await;
+        stored.map_err(|error| Status::unavailable(error.to_string()))?;
         Ok(admin::ChangeResponse::default())
     }
 

@@ -6,7 +6,7 @@
 //!                      ─► rollback: notices a disk that is older than what its node has reported
 //!                      ─► alarms: lasting problems, for the log, metrics and the gRPC health service
 //!   fitness, every second ─► a node that cannot do its work gives up its shards
-//!   replaced ─► an alarm for replaced entries that may have been acknowledged
+//!   replaced, removed ─► alarms for entries that may have been acknowledged, and that the cluster lacks
 //!   status, problems, survival: what operators see            liveness: what "up" and "up to date" mean
 //! ```
 
@@ -17,6 +17,7 @@ pub(crate) mod links;
 pub(crate) mod liveness;
 mod monitor;
 pub(crate) mod problems;
+pub(crate) mod removed;
 mod replaced;
 pub(crate) mod rollback;
 pub(crate) mod round_trips;

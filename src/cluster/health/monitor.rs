@@ -85,7 +85,8 @@ fn report_node(server: &Server, own: &NodeStatus) {
     metrics::gauge!("everstep_peer_round_trip_seconds").set(longest.unwrap_or_default());
     metrics::gauge!("everstep_shards_without_leader").set(alarms.leaderless_shards().len() as f64);
     metrics::gauge!("everstep_fencing_fails").set(u8::from(fencing_fails));
-    metrics::gauge!("everstep_entries_in_doubt").set(own.entries_in_doubt as f64);
+    metrics::gauge!("everstep_entries_in_doubt")
+        .set((own.entries_in_doubt + own.removed_with_writes.len() as u64) as f64);
     metrics::gauge!("everstep_standby").set(u8::from(server.directory.access().is_standby));
 }
 

@@ -1,5 +1,6 @@
 //! Summarizes a cluster's status for operators: the state of each node in a word, and a list of problems.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use everstep_base::config::address;
@@ -117,6 +118,12 @@ pub fn problems(status: &ClusterStatusResponse) -> Vec<String> {
             .flatten(),
     );
     problems.extend(status.nodes.iter().flat_map(|node| threats_to_writes(node, status.nodes.len())));
+    problems.extend(removed_with_writes(status).into_iter().map(|node| {
+        format!(
+            "the removed node {node} may have the only copy of acknowledged writes: keep its data directory, see \
+             docs/repair.md#a-removed-node-has-returned, and then run `everstep cluster disarm`"
+        )
+    }));
     let missed = survival::goal(status).filter(|goal| !survival::survived(status).contains(goal));
     problems.extend(
         missed.map(|goal| format!("the cluster misses its goal to survive the loss of {}", survival::describe(goal))),
@@ -156,6 +163,11 @@ fn restarted_without(status: &ClusterStatusResponse, down: u64) -> Option<u64> {
     let (_, &confirmed) = uptimes().filter_map(|it| it.seen.get(&down).zip(it.seen_confirmed.get(&down))).max()?;
     let mut starts = uptimes().flat_map(|uptime| &uptime.unchecked_starts).filter(|start| start.node_id != down);
     Some(starts.find(|start| start.until > confirmed)?.node_id)
+}
+
+/// Returns the removed nodes that have reported writes which the cluster may lack.
+pub fn removed_with_writes(status: &ClusterStatusResponse) -> BTreeSet<u64> {
+    status.nodes.iter().flat_map(|node| node.removed_with_writes.iter().copied()).collect()
 }
 
 fn threats_to_writes(node: &NodeStatus, nodes: usize) -> Vec<String> {
@@ -356,8 +368,18 @@ mod tests {
     fn a_possible_loss_or_second_writer_is_a_problem() {
         let mut status = healthy(3);
         status.nodes[1] = NodeStatus { entries_in_doubt: 4, foreign_caller: 1, lacks_member_file: true, ..node(2) };
+        status.nodes[2].removed_with_writes = vec![7];
         let found = problems(&status).concat();
-        assert!(["entries (4)", "node 1 of another cluster", "member file"].iter().all(|part| found.contains(part)));
+        for part in ["entries (4)", "node 1 of another cluster", "member file", "removed node 7"] {
+            assert!(found.contains(part), "{part} is not in {found}");
+        }
+    }
+
+    #[test]
+    fn a_node_that_is_slow_to_start_is_a_problem() {
+        let mut status = healthy(3);
+        status.nodes[1].is_slow_to_start = true;
+        assert_eq!(problems(&status), ["node 2 is still starting, and serves no clients"]);
     }
 
     #[test]

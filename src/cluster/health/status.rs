@@ -100,6 +100,7 @@ impl Server {
             uptime: Some(self.uptimes.own()),
             rolled_back: self.uptimes.rolled_back.lock().iter().copied().collect(),
             entries_in_doubt: self.entries_in_doubt(),
+            removed_with_writes: self.removed_with_writes.nodes(),
             foreign_caller: self.directory.peers.identity().foreign_caller().unwrap_or_default(),
             lacks_member_file: metadata.names_no_member && self.lacks_member_file.load(Ordering::Relaxed),
             broken_links: self.broken_links(),

@@ -209,6 +209,7 @@ async fn check_for_only_copy(server: &Server, group: &Group) -> anyhow::Result<V
             last.index
         ));
     }
+    server.groups.stop_if_too_old(group, &applied);
     ensure!(applied.iter().any(|entry| entry.index >= last.index), "its leader is behind");
     // A group that has gone back to an earlier membership needs this vote, whatever the placement says.
     let has_vote = |seen: &ShardStatus| seen.shard == shard && seen.voters.contains(&server.directory.this_node());

@@ -25,11 +25,13 @@ pub(crate) fn last_hashes(server: &Server, parent: u32) -> anyhow::Result<Vec<Ap
 pub(super) fn stop_if_revived(server: &Server, parent: &Group, split: &Split, hashes: &[AppliedHash]) {
     // Rows that cannot be read are the copy of nothing.
     let verdict = by_rows(&parent.read_view(), split, hashes).unwrap_or(Some(false));
-    if verdict.unwrap_or_else(|| server.groups.may_differ(parent, hashes))
-        && !simulation::omits(Safeguard::DivergenceChecks)
-    {
+    if simulation::omits(Safeguard::DivergenceChecks) || verdict == Some(false) {
+        return;
+    }
+    if verdict.is_some() || server.groups.may_differ(parent, hashes) {
         server.groups.stop_diverged(&format!("shard {} has gone on here after the cluster had split it", split.parent));
     }
+    server.groups.stop_if_too_old(parent, hashes);
 }
 
 /// Returns whether a stopped node's replica of the parent, which is committed up to the index `last`, has gone on.

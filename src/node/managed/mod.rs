@@ -98,6 +98,7 @@ pub async fn run(config: Config, options: Options, stop: CancellationToken) -> a
         // A removed node idles instead of exiting. Kubernetes would restart it at once, and it would then rejoin as a
         // new node.
         Some(Fatal::Removed(_)) => {
+            lifecycle::refuse_only_copy(&neighbours, &config.data_dir).await?;
             tracing::info!(
                 "this node stays idle; when it is started again, it deletes its data and joins with a new id"
             );

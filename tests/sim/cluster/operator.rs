@@ -73,7 +73,8 @@ pub async fn bring_up(site: &Site) {
         status.nodes.iter_mut().for_each(|node| node.names_no_member = false);
         for node in status.nodes.iter().filter(|node| node.entries_in_doubt > 0) {
             world::count("disarmed alarms");
-            within(5, admin(node.node_id).disarm(DisarmRequest { entries: node.entries_in_doubt })).await.ok();
+            let request = DisarmRequest { entries: node.entries_in_doubt, ..Default::default() };
+            within(5, admin(node.node_id).disarm(request)).await.ok();
         }
         let (problems, serving) = (problems(&status), serving(&site.nodes).await);
         let is_healthy = problems.is_empty() && serving == site.nodes;

@@ -142,6 +142,11 @@ fn a_revived_parent_is_reported() {
 }
 
 #[test]
+fn removed_nodes_that_are_too_old_to_compare_are_reported() {
+    passes(&["1000884"], "splits");
+}
+
+#[test]
 fn an_idle_node_notices_that_its_state_stores_hang() {
     passes(&["500"], "faults");
 }

@@ -1,59 +1,123 @@
 //! Checks the data of a node that was removed while it was away. No leader calls such a node, so nothing else would
 //! notice that its cluster has gone back to an old disk image.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use anyhow::ensure;
+use anyhow::bail;
 use everstep_base::{blocking, boxed};
-use everstep_raft::applied_hash::{exclude_each_other, id};
-use everstep_raft::Origin;
-use everstep_storage::{identity, LogId, StoppedNode, StoreError};
+use everstep_raft::applied_hash::{exclude_each_other, id, lacks_term_of};
+use everstep_raft::{too_old, Origin};
+use everstep_storage::identity::{self, Note};
+use everstep_storage::{LogId, StoppedNode, StoreError};
 use futures::future::join_all;
-use proto::everstep::admin::v1::GreetRequest;
+use proto::everstep::admin::v1::{GreetRequest, GreetResponse, Uptime};
 use statemachine::split::layout;
+use statemachine::tables;
 
 use super::Neighbours;
 use crate::health::rollback;
 use crate::membership::revived_parent;
+use crate::SYSTEM_SHARD;
 
-/// Fails if the data directory has a committed entry that its cluster lacks. Returns false if no member can tell yet.
+/// The members' answers, by their addresses.
+type Answers = BTreeMap<String, GreetResponse>;
+
+/// Fails, and alarms the members, if the data directory may have a committed entry that its cluster lacks. Returns false if no member can
+/// tell yet.
 #[boxed]
 pub async fn refuse_only_copy(neighbours: &Neighbours, directory: &Path) -> anyhow::Result<bool> {
-    let origin = Origin::parse(&identity::recorded_cluster(directory)?.unwrap_or_default());
-    let shards = blocking::in_place(|| committed(directory, true)).unwrap_or_default();
-    let hashes_of = Vec::from_iter(shards.into_iter().map(|(shard, _)| shard));
-    let ask =
-        |address| neighbours.greet_with(address, GreetRequest { hashes_of: hashes_of.clone(), ..Default::default() });
-    let answers = join_all(neighbours.others().map(String::as_str).map(ask)).await.into_iter().flatten();
-    let answers: Vec<_> = answers.filter(|answer| origin.agrees(&Origin::parse(&answer.origin))).collect();
-    let splits = answers.iter().map(|answer| &answer.splits[..]).max_by_key(|splits| splits.len()).unwrap_or_default();
-    let mut is_confirmed = !answers.is_empty();
-    let own = rollback::stored(directory)?;
-    let is_rolled_back =
-        answers.iter().any(|answer| answer.uptime.iter().any(|its| rollback::casts_doubt(&own, answer.node_id, its)));
     // A log that cannot be read is the copy of nothing.
-    for (shard, committed) in blocking::in_place(|| committed(directory, is_rolled_back)).unwrap_or_default() {
-        let applied = answers.iter().filter_map(|answer| answer.hashes.get(&shard)).flat_map(|all| &all.entries);
-        let applied = Vec::from_iter(applied.copied());
-        let split = layout::end_of(splits, shard);
-        is_confirmed &= split.is_some() || applied.iter().any(|entry| entry.index >= committed.index);
-        let is_revived =
-            |split| revived_parent::is_revived(&StoppedNode::open(directory)?, split, &applied, committed.index);
-        ensure!(
-            !applied.iter().any(|entry| exclude_each_other(id(entry), committed))
-                && !split.is_some_and(|split| blocking::in_place(|| is_revived(split)).unwrap_or(false)),
-            "this node was removed, but its cluster lacks entry {} of shard {shard}, which may be committed. This node may \
-             have the only copy of acknowledged writes: keep its data directory, and see docs/repair.md#a-node-has-diverged",
-            committed.index
-        );
+    let Ok(logs) = blocking::in_place(|| Logs::read(directory)) else { return Ok(true) };
+    let origin = identity::recorded_cluster(directory)?.unwrap_or_default();
+    let request = GreetRequest { hashes_of: logs.last.keys().copied().collect(), origin, ..Default::default() };
+    let answers = ask_members(neighbours, logs.addresses.clone(), &request).await;
+    let own = rollback::stored(directory)?;
+    // The cluster forgets its oldest terms, so the node remembers a confirmation. Versions before 0.4.0 stored neither terms nor uptimes.
+    let ends = String::from_iter(logs.last.iter().map(|(shard, id)| format!("{shard}:{}:{};", id.term, id.index)));
+    let may_be_old = own.written == 0 || Note::ConfirmedEnds.read(directory)?.as_ref() == Some(&ends);
+    match blocking::in_place(|| logs.compare(&own, &answers, may_be_old)) {
+        Ok(true) => {
+            let written = Note::ConfirmedEnds.write(directory, &ends);
+            written.unwrap_or_else(|error| tracing::debug!(%error, "cannot record that the cluster has all writes"));
+            Ok(true)
+        }
+        // Versions before 0.4.0 can never tell.
+        Ok(false) => Ok(answers.values().any(|answer| answer.own_incarnation.is_empty())),
+        Err(why) => {
+            let removed_with_writes = identity::owner(directory)?.map_or(0, |(node, _)| node);
+            let alarm = GreetRequest { removed_with_writes, hashes_of: Vec::new(), ..request };
+            join_all(answers.keys().map(|address| neighbours.greet_with(address, alarm.clone()))).await;
+            bail!(
+                "this node was removed, but {why}. This node may have the only copy of acknowledged writes: keep its data \
+                 directory, and see docs/repair.md#a-removed-node-has-returned"
+            )
+        }
     }
-    // Versions before 0.4.0 can never tell.
-    Ok(is_confirmed || answers.iter().any(|answer| answer.own_incarnation.is_empty()))
 }
 
-/// After a rollback, any entry may have been committed.
-fn committed(directory: &Path, is_rolled_back: bool) -> Result<Vec<(u32, LogId)>, StoreError> {
-    let node = StoppedNode::open(directory)?;
-    let last = |shard| is_rolled_back.then(|| node.last_entry(shard).ok()?).flatten().or(node.committed(shard).ok()?);
-    Ok(node.shards()?.into_iter().filter_map(|shard| Some((shard, last(shard)?))).collect())
+/// Asks the nodes that this one knows, and then the other members that they know. Any of them may have the only replica that answers.
+async fn ask_members(neighbours: &Neighbours, mut addresses: BTreeSet<String>, request: &GreetRequest) -> Answers {
+    let (origin, mut answers) = (Origin::parse(&request.origin), Answers::new());
+    let mut asked = BTreeSet::from([neighbours.own.clone()]);
+    addresses.extend(neighbours.others().cloned());
+    for _ in 0..2 {
+        addresses.retain(|address| asked.insert(address.clone()));
+        let ask = async |address: String| Some((neighbours.greet_with(&address, request.clone()).await?, address));
+        let answered = join_all(addresses.into_iter().map(ask)).await.into_iter().flatten();
+        let ours = answered.filter(|(answer, _)| origin.agrees(&Origin::parse(&answer.origin)));
+        answers.extend(ours.map(|(answer, address)| (address, answer)));
+        addresses = answers.values().flat_map(|answer| answer.peer_addresses.iter().cloned()).collect();
+    }
+    answers
+}
+
+/// What a stopped node has, by shard.
+struct Logs {
+    node: StoppedNode,
+    committed: BTreeMap<u32, LogId>,
+    last: BTreeMap<u32, LogId>,
+    /// The peer addresses of the members that it remembers.
+    addresses: BTreeSet<String>,
+}
+
+impl Logs {
+    fn read(directory: &Path) -> Result<Self, StoreError> {
+        let node = StoppedNode::open(directory)?;
+        let (mut committed, mut last) = (BTreeMap::new(), BTreeMap::new());
+        for shard in node.shards()? {
+            let known = node.committed(shard).ok().flatten();
+            committed.extend(known.map(|id| (shard, id)));
+            last.extend(node.last_entry(shard).ok().flatten().or(known).map(|id| (shard, id)));
+        }
+        let members = node.rows(SYSTEM_SHARD).ok().and_then(|rows| tables::nodes(&rows).ok()).unwrap_or_default();
+        Ok(Self { node, committed, last, addresses: members.into_iter().map(|node| node.peer_address).collect() })
+    }
+
+    /// Returns whether the answers have all that may be committed here. An error says what they lack.
+    fn compare(&self, own: &Uptime, answers: &Answers, may_be_old: bool) -> Result<bool, String> {
+        let splits = answers.values().map(|answer| &answer.splits[..]).max_by_key(|all| all.len()).unwrap_or_default();
+        let casts_doubt = |it: &GreetResponse| it.uptime.iter().any(|its| rollback::casts_doubt(own, it.node_id, its));
+        // After a rollback, any entry may have been committed.
+        let entries = if answers.values().any(casts_doubt) { &self.last } else { &self.committed };
+        let mut is_confirmed = !answers.is_empty();
+        for (&shard, &entry) in entries {
+            let histories = answers.values().filter_map(|answer| answer.hashes.get(&shard));
+            let history = Vec::from_iter(histories.flat_map(|all| all.entries.iter().copied()));
+            let split = layout::end_of(splits, shard);
+            let is_revived =
+                |split| revived_parent::is_revived(&self.node, split, &history, entry.index).unwrap_or(false);
+            if history.iter().any(|other| exclude_each_other(id(other), entry)) || split.is_some_and(is_revived) {
+                return Err(format!(
+                    "its cluster lacks entry {} of shard {shard}, which may be committed",
+                    entry.index
+                ));
+            }
+            if lacks_term_of(&history, entry) && !may_be_old {
+                return Err(too_old(shard, entry));
+            }
+            is_confirmed &= split.is_some() || history.iter().any(|other| other.index >= entry.index);
+        }
+        Ok(is_confirmed)
+    }
 }

@@ -1,7 +1,10 @@
 //! A replica that is about to be dropped has something that no other has.
 
+use std::time::Duration;
+
 use everstep_cluster::{problems, wait_for_backup};
-use proto::everstep::admin::v1::{RemoveNodeRequest, TransferLeaderRequest};
+use proto::everstep::admin::v1::{DisarmRequest, RemoveNodeRequest, TransferLeaderRequest};
+use tokio::time::sleep;
 
 use super::failover;
 use super::growth::{add_nodes, ask_for_shards, come_to_rest, cut_off};
@@ -29,22 +32,34 @@ pub enum Ending {
     AreRemoved,
 }
 
-/// Two voters return from images of the time before a split, and acknowledge a write in the parent. `elections` lie between the
-/// images and the split.
-pub async fn revived_parent(ending: Ending, elections: usize) {
+/// More elections than a replica remembers.
+pub const MANY_ELECTIONS: usize = 800;
+
+/// Passes the lead of a shard around among these nodes.
+async fn elect(shard: u32, nodes: &[u64], elections: usize) {
+    for &node_id in nodes.iter().cycle().take(elections) {
+        let request = TransferLeaderRequest { shard, node_id };
+        within(20, admin(node_id).transfer_leader(request)).await.expect("all nodes work");
+        sleep(Duration::from_millis(if elections < MANY_ELECTIONS { 1000 } else { 50 })).await;
+    }
+}
+
+/// Two voters return from images, and acknowledge a write. The shard has had `elections` since the images, and has then been split, if
+/// it `splits`.
+pub async fn revived_shard(ending: Ending, elections: usize, splits: bool) {
     let site = Site::new(1..=5, None).with_one_shard();
+    let site = if splits { site } else { site.with_short_log() };
     let voters = come_to_rest(&site).await.shards.pop().expect("there are shards").voters;
     let (old, image) = ([voters[0], voters[1]], |node| data_dir(node).with_extension("image"));
     for node in old {
         machines::copy_at_rest(&data_dir(node), &image(node));
     }
-    for &node_id in voters.iter().cycle().take(elections) {
-        within(20, admin(1).transfer_leader(TransferLeaderRequest { shard: 1, node_id }))
-            .await
-            .expect("all nodes work");
-        seconds(1).await;
+    elect(1, &voters, elections).await;
+    if splits {
+        ask_for_shards(&site, 2).await;
+    } else {
+        fill_log(voters[2]).await;
     }
-    ask_for_shards(&site, 2).await;
     come_to_rest(&site).await;
     if ending == Ending::AreRemoved {
         for node in old {
@@ -69,11 +84,75 @@ pub async fn revived_parent(ending: Ending, elections: usize) {
     faults::heal();
     site.start_all().await;
     seconds(30).await;
-    let mut said = Vec::from_iter(old.into_iter().filter_map(exit_of));
+    let mut said = Vec::from_iter(voters.iter().copied().filter_map(exit_of));
     said.extend(status(voters[2]).await.iter().flat_map(problems));
-    let report = if ending == Ending::AreRemoved { "its cluster lacks entry" } else { "has gone on" };
+    let report = match ending {
+        // Either side may win the next election.
+        Ending::Return | Ending::Crash if !splits => "may have the only copy of acknowledged writes",
+        _ if elections == MANY_ELECTIONS => "too many elections",
+        Ending::AreRemoved => "its cluster lacks entry",
+        Ending::Return | Ending::Crash => "has gone on",
+    };
     let is_reported = said.iter().any(|line| line.contains(report) || line.contains("replaced entries"));
     require(is_reported, "safety", || format!("the late write is lost in silence: {said:?}"));
+    if ending == Ending::AreRemoved {
+        alarm_lasts_until_disarmed(&site, &old).await;
+    }
+}
+
+/// Makes the leader of shard 1 purge its log.
+async fn fill_log(at: u64) {
+    let load = Load::start(&[at], 100);
+    seconds(20).await;
+    load.pause.set(0);
+}
+
+async fn alarm_lasts_until_disarmed(site: &Site, removed: &[u64]) {
+    let members = Vec::from_iter(site.nodes.iter().copied().filter(|node| !removed.contains(node)));
+    for is_armed in [true, false] {
+        faults::inject(members.iter().copied().map(Fault::Killed)).await;
+        faults::heal();
+        site.start_all().await;
+        seconds(10).await;
+        let said = problems(&status(members[0]).await.expect("it runs")).concat();
+        let is_named = |node| said.contains(&format!("the removed node {node} may have the only copy"));
+        require(removed.iter().any(is_named) == is_armed, "truth", || format!("armed: {is_armed}, status: {said}"));
+        for &member in &members {
+            let request = DisarmRequest { entries: 0, removed_with_writes: removed.to_vec() };
+            within(20, admin(member).disarm(request)).await.expect("it runs");
+        }
+    }
+}
+
+/// A voter misses more elections than its shard remembers, and so cannot tell whether a snapshot would replace acknowledged writes.
+pub async fn voter_is_too_old() {
+    let site = Site::new(1..=3, None).with_one_shard().with_short_log();
+    come_to_rest(&site).await;
+    faults::inject([Fault::Killed(3)]).await;
+    seconds(5).await;
+    elect(1, &[1, 2], MANY_ELECTIONS).await;
+    fill_log(1).await;
+    faults::heal();
+    site.start(3).await;
+    seconds(15).await;
+    let exit = exit_of(3).unwrap_or_default();
+    require(exit.contains("too many elections"), "safety", || format!("n3 has taken the snapshot: {exit}"));
+}
+
+/// A node is removed in good order, and starts again after more elections than its cluster remembers.
+pub async fn removed_long_ago() {
+    let site = Site::new(1..=4, None).with_one_shard();
+    let gone = come_to_rest(&site).await.shards[0].voters[2];
+    remove(1, gone).await;
+    seconds(30).await;
+    let members = Vec::from_iter(site.nodes.iter().copied().filter(|node| *node != gone));
+    elect(0, &members, MANY_ELECTIONS).await;
+    world::with(|world| world.machine(gone).exit = None);
+    site.start(gone).await;
+    seconds(10).await;
+    let (exit, found) = (exit_of(gone).unwrap_or_default(), problems(&status(members[0]).await.expect("it runs")));
+    let is_calm = exit.contains("was removed from the cluster") && found.is_empty();
+    require(is_calm, "truth", || format!("a false alarm: {exit}; {found:?}"));
 }
 
 /// New nodes replace the old ones while the bucket is down. The last old node restarts as the bucket returns, or is removed too.

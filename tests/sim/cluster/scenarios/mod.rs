@@ -93,17 +93,24 @@ pub async fn of_seed(seed: u64) {
 }
 
 async fn of_growth(seed: u64) {
-    let elections = if seed % 200 > 100 { 12 } else { 0 };
+    let elections = match seed % 1000 {
+        800.. => last_replicas::MANY_ELECTIONS,
+        _ if seed % 200 > 100 => 12,
+        _ => 0,
+    };
+    let revived = |ending| last_replicas::revived_shard(ending, elections, seed % 1000 < 900);
     match seed % 10 {
         0 => growth::under_faults(&[3600]).await,
         1 | 2 => growth::under_faults(&[1, 4]).await,
         3 => growth::under_faults(&[4, 25, 60]).await,
+        4 if seed % 1000 == 804 => last_replicas::removed_long_ago().await,
+        4 if seed % 1000 == 904 => last_replicas::voter_is_too_old().await,
         4 if seed % 100 == 14 => growth::restored_node_is_joined_without_room().await,
         4 if seed % 100 == 24 => growth::full_cluster_grows().await,
         4 if seed % 100 == 34 => growth::backlog_without_a_shard().await,
-        4 if seed % 100 == 44 => last_replicas::revived_parent(Ending::Return, elections).await,
-        4 if seed % 100 == 94 => last_replicas::revived_parent(Ending::Crash, elections).await,
-        4 if seed % 100 == 84 => last_replicas::revived_parent(Ending::AreRemoved, elections).await,
+        4 if seed % 100 == 44 => revived(Ending::Return).await,
+        4 if seed % 100 == 94 => revived(Ending::Crash).await,
+        4 if seed % 100 == 84 => revived(Ending::AreRemoved).await,
         4 if seed % 100 == 74 => growth::replicas_move_past_a_hung_leader().await,
         4 if seed % 100 == 54 => last_replicas::uncopied_log(false).await,
         4 if seed % 100 == 64 => last_replicas::uncopied_log(true).await,
