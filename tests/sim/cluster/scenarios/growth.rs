@@ -55,11 +55,9 @@ pub(super) async fn ask_for_shards(site: &Site, shards: u32) {
     eventually(90, "progress", async || ask().await.map_err(|error| error.message().to_owned())).await;
 }
 
-async fn set_replicas(site: &Site, replicas: Replicas) {
+async fn set_replicas(at: &[u64], replicas: Replicas) {
     world::note(format!("the operator wants replicas on {replicas:?}"));
-    let ask = async || {
-        within(20, admin(pick(&site.running())).set_replicas(SetReplicasRequest { replicas: replicas.into() })).await
-    };
+    let ask = async || within(20, admin(pick(at)).set_replicas(SetReplicasRequest { replicas: replicas.into() })).await;
     eventually(60, "progress", async || ask().await.map_err(|error| error.message().to_owned())).await;
 }
 
@@ -89,16 +87,14 @@ pub(super) async fn come_to_rest(site: &Site) -> ClusterStatusResponse {
 pub async fn replicas_move_past_a_hung_leader() {
     let site = Site::new(1..=5, None).with_one_shard();
     bring_up(&site).await;
-    set_replicas(&site, Replicas::All).await;
+    set_replicas(&site.running(), Replicas::All).await;
     let leader = come_to_rest(&site).await.shards[1].leader;
     let _load = Load::start(&site.nodes, 100);
     seconds(2).await;
     faults::inject([Fault::Disk(leader, DiskFault::Hangs(None))]).await;
     let others = Vec::from_iter(site.nodes.iter().copied().filter(|node| *node != leader));
     for replicas in [Replicas::Voters, Replicas::All] {
-        let ask =
-            async || within(20, admin(others[0]).set_replicas(SetReplicasRequest { replicas: replicas.into() })).await;
-        eventually(60, "progress", async || ask().await.map_err(|error| error.message().to_owned())).await;
+        set_replicas(&others[..1], replicas).await;
         eventually(90, "progress", async || {
             let voters = status(others[0]).await?.shards.swap_remove(1).voters;
             let is_stored =
@@ -170,7 +166,7 @@ async fn change_under_faults(mut site: Site, lengths: &[u64]) {
             begin_splits(&site).await;
         }
         match change {
-            1 => set_replicas(&site, pick(&[Replicas::All, Replicas::Voters])).await,
+            1 => set_replicas(&site.running(), pick(&[Replicas::All, Replicas::Voters])).await,
             2 if site.nodes.len() > 3 => remove_a_node(&mut site).await,
             2 | 3 if site.nodes.len() < 6 => add_nodes(&mut site, pick(&[1, 2])).await,
             _ => {}
@@ -296,6 +292,21 @@ pub async fn with_a_standby() {
     checks::nothing_is_lost(&standby, &load, until.unwrap_or(Duration::MAX)).await;
 }
 
+fn open_for_recovery(site: &Site, node: u64) -> Recovery {
+    Recovery::open(&machines::data_dir(node), node, &site.config(node).cluster_id).expect("it is stopped")
+}
+
+/// Recovers a cluster from all its nodes, and returns their surveys.
+fn recover_all(site: &Site) -> Vec<Survey> {
+    let recoveries = || site.nodes.iter().map(|&node| open_for_recovery(site, node));
+    let surveys = Vec::from_iter(recoveries().map(|recovery| recovery.survey().clone()));
+    for recovery in recoveries() {
+        let plan = recovery.plan(surveys.clone()).expect("each slot has a replica left");
+        recovery.run(plan).expect("it is written");
+    }
+    surveys
+}
+
 pub async fn recovered_from_several_nodes(are_pods: bool) {
     let mut site = Site::new(1..=pick(&[5, 6]), None);
     if are_pods {
@@ -313,17 +324,10 @@ pub async fn recovered_from_several_nodes(are_pods: bool) {
     site.nodes.retain(|node| !lost.contains(node));
     site.forget_founders();
     site.nodes.iter().for_each(|node| leave_traces_of_children(*node, last_shard));
-    let open = |&node: &u64| {
-        Recovery::open(&machines::data_dir(node), node, &site.config(node).cluster_id).expect("it is stopped")
-    };
-    let surveys = Vec::from_iter(site.nodes.iter().map(|node| open(node).survey().clone()));
-    for recovery in site.nodes.iter().map(open) {
-        let plan = recovery.plan(surveys.clone()).expect("one of three replicas is left");
-        recovery.run(plan).expect("it is written");
-    }
+    let surveys = recover_all(&site);
     let first = site.nodes[0];
     let replan = |surveys: &[Survey]| {
-        let recovery = open(&first);
+        let recovery = open_for_recovery(&site, first);
         recovery.plan(surveys.to_vec()).and_then(|plan| recovery.run(plan))
     };
     if replan(&surveys[..surveys.len() - 1]).is_ok() {
@@ -359,14 +363,7 @@ pub async fn recovery_undoes_a_split() {
     }
     site.nodes = vec![old, other];
     site.forget_founders();
-    let open = |&node: &u64| {
-        Recovery::open(&machines::data_dir(node), node, &site.config(node).cluster_id).expect("it is stopped")
-    };
-    let surveys = Vec::from_iter(site.nodes.iter().map(|node| open(node).survey().clone()));
-    for recovery in site.nodes.iter().map(open) {
-        let plan = recovery.plan(surveys.clone()).expect("the parent is left");
-        recovery.run(plan).expect("it is written");
-    }
+    recover_all(&site);
     site.start_all().await;
     for node in [old, other] {
         let id = format!("at {node}");
@@ -411,7 +408,7 @@ pub async fn stale_voter_meets_a_new_replica() {
     seconds(3).await;
     // The disk has room just long enough for the request's check.
     faults::heal();
-    set_replicas(&site, Replicas::All).await;
+    set_replicas(&site.running(), Replicas::All).await;
     faults::inject([full]).await;
     eventually(30, "progress", async || has_it(true).await).await;
     faults::heal();
@@ -419,7 +416,7 @@ pub async fn stale_voter_meets_a_new_replica() {
     site.start(stale).await;
     never_leads(stale, |replica| replica.shard == shard.shard).await;
     faults::heal();
-    set_replicas(&site, Replicas::Voters).await;
+    set_replicas(&site.running(), Replicas::Voters).await;
     come_to_rest(&site).await;
     checks::safety(&site, &load).await;
 }
