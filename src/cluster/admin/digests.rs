@@ -8,6 +8,7 @@ use everstep_raft::{Group, ReadView};
 use futures::future::try_join_all;
 use proto::everstep::admin::v1::ShardDigest;
 use statemachine::op::{op, Op, Tick};
+use statemachine::standby;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 
@@ -44,17 +45,24 @@ pub(crate) async fn after_entry(server: &Server, shard: u32, index: u64) -> Resu
     digest(shard, rows.ok_or_else(|| Status::out_of_range("the replica has already applied more"))?).await
 }
 
-/// Proposes Ticks as filler entries while this node leads the shard, until the replica has applied `index`. Never
+/// Proposes filler entries while this node leads the shard, until the replica has applied `index`. Never
 /// returns.
 async fn lengthen(server: &Server, group: &Group, index: u64) -> Infallible {
     loop {
         let applied = group.read_view().applied().ok().flatten().map_or(0, |last| last.index);
-        let tick =
-            |_| server.router.propose_locally(group.shard(), &Op { kind: Some(op::Kind::Tick(Tick { max: 1 })) });
-        let fillers = (applied..index).take(FILLERS_MAX).map(tick);
+        let filler = Op { kind: Some(filler(server)) };
+        let fillers = (applied..index).take(FILLERS_MAX).map(|_| server.router.propose_locally(group.shard(), &filler));
         if !group.is_leader() || applied >= index || try_join_all(fillers).await.is_err() {
             sleep(RETRY_DELAY).await;
         }
+    }
+}
+
+/// Returns an op that does no harm. A standby takes its Ticks only from its primary.
+fn filler(server: &Server) -> op::Kind {
+    match server.directory.access().is_standby {
+        true => op::Kind::Standby(standby::Op { kind: Some(standby::Kind::Advance(standby::Advance::default())) }),
+        false => op::Kind::Tick(Tick { max: 1 }),
     }
 }
 

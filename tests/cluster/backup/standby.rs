@@ -73,6 +73,7 @@ async fn a_planned_switch_and_the_switch_back_lose_nothing() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let first = Node::start(site(directory.path(), "first")).await.expect("it starts");
     let second = standby_of(&first, site(directory.path(), "second")).await;
+    expect(&second, "cluster scrub", true, "shard 1: equal");
     let rival = standby_of(&first, site(directory.path(), "rival")).await;
     assert!(start_workflow(&second, "early").await.is_err_and(|error| error.contains("is a standby")));
     expect(&first, "standby promote", false, "no standby");
