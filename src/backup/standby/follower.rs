@@ -29,6 +29,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const RIVAL_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Short, because a promotion waits for the follower.
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(2);
+/// Opening the storage checks its folder and its keys, which may name the cause of a lasting error, but takes many requests.
+const REOPEN_AFTER_FAILURES: u32 = 2;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The error for entries that the primary has applied and the standby's replicas could not.
@@ -77,22 +79,34 @@ async fn read_claims(server: &Server, storage: &Storage, primary: &Primary) -> a
     Ok(())
 }
 
+/// What the leader has read ahead. It outlasts errors and splits, because reading it again can take longer than the next of them.
+#[derive(Default)]
+struct ReadAhead {
+    storage: Option<Storage>,
+    readers: BTreeMap<u32, LogReader>,
+}
+
 async fn follow_while_leading(server: Arc<Server>, keys: &Keys) {
-    let (mut failures, mut logged) = (0, String::new());
+    let (mut failures, mut logged, mut ahead) = (0, String::new(), ReadAhead::default());
     while server.standby().is_some_and(|row| row.stage() != Stage::Promoted || !row.is_fenced) {
         if !server.directory.leads(SYSTEM_SHARD) {
             server.note_standby_error(String::new());
+            ahead = ReadAhead::default();
             periodic::wait(CHECK_INTERVAL).await;
             continue;
         }
         let before = server.standby().map(|row| row.reached);
-        let Err(error) = work(&server, keys).await else { continue };
+        let Err(error) = work(&server, keys, &mut ahead).await else { continue };
         if is_split(&error) || server.standby().is_some_and(|row| row.stage() == Stage::Cut) {
             // A split or a promotion ends the round that it interrupts.
+            server.note_standby_error(String::new());
             sleep(POLL_INTERVAL).await;
             continue;
         }
         failures = if server.standby().map(|row| row.reached) == before { failures + 1 } else { 0 };
+        if failures > REOPEN_AFTER_FAILURES {
+            ahead.storage = None;
+        }
         let text = format!("{error:#}");
         if text != logged {
             tracing::error!(error = text, "the standby's work with the primary's backup failed");
@@ -116,40 +130,52 @@ pub(super) fn is_split(error: &anyhow::Error) -> bool {
         || matches!(error.downcast_ref(), Some(FetchError::Route(RouteError::Split)))
 }
 
-async fn work(server: &Arc<Server>, keys: &Keys) -> anyhow::Result<()> {
+async fn work(server: &Arc<Server>, keys: &Keys, ahead: &mut ReadAhead) -> anyhow::Result<()> {
     let row = read_row(server, SYSTEM_SHARD).await?;
+    if row.stage() != Stage::Following {
+        *ahead = ReadAhead::default();
+    }
     match row.stage() {
-        Stage::Following => replay_while_leading(server, row, keys).await,
+        Stage::Following => replay_while_leading(server, row, keys, ahead).await,
         Stage::Cut => promotion::open_shards(server, &row).await,
         Stage::Promoted => promotion::fence_late(server, &row).await,
     }
 }
 
-async fn replay_while_leading(server: &Arc<Server>, row: Standby, keys: &Keys) -> anyhow::Result<()> {
+async fn replay_while_leading(
+    server: &Arc<Server>,
+    row: Standby,
+    keys: &Keys,
+    ahead: &mut ReadAhead,
+) -> anyhow::Result<()> {
     let (primary, mut reached) = (row.primary.unwrap_or_default(), row.reached);
-    let (storage, mut readers) = (open_existing(&primary.storage, keys.clone())?, BTreeMap::new());
+    let opened = ahead.storage.take().map_or_else(|| open_existing(&primary.storage, keys.clone()), Ok)?;
+    let (storage, readers) = (&*ahead.storage.insert(opened), &mut ahead.readers);
+    readers.retain(|shard, _| server.shards().any(|live| live == *shard));
     for shard in server.shards() {
-        readers.insert(shard, LogReader::new(format!("{}/{shard}", primary.uuid), &read_row(server, shard).await?)?);
+        let row = read_row(server, shard).await?;
+        if !readers.get_mut(&shard).is_some_and(|reader| reader.skip_to(row.next)) {
+            readers.insert(shard, LogReader::new(format!("{}/{shard}", primary.uuid), &row)?);
+        }
     }
     let is_following = || server.standby().is_some_and(|row| row.stage() == Stage::Following);
     let mut next_check = Instant::now();
     while server.directory.leads(SYSTEM_SHARD) && is_following() && server.shards().eq(readers.keys().copied()) {
-        let (progress, format) = (read_progress(&storage, &primary).await?, server.directory.format());
+        let (progress, format) = (read_progress(storage, &primary).await?, server.directory.format());
         if next_check <= Instant::now() {
-            read_claims(server, &storage, &primary).await?;
+            read_claims(server, storage, &primary).await?;
             next_check = Instant::now() + RIVAL_CHECK_INTERVAL;
         }
         // Without this, a wrong key would show only once the primary has new entries.
         storage.check_keys().await?;
-        let (storage, copied) = (&storage, Progress::of_all(&progress));
-        let progress = &progress;
+        let (copied, progress) = (Progress::of_all(&progress), &progress);
         let reads = readers.iter_mut().map(|(&shard, reader)| async move {
             let progress = progress.get(shard as usize).copied().unwrap_or_else(|| reader.no_progress());
             reader.read(storage, progress, reached, format).await.with_context(|| format!("shard {shard}"))
         });
         let moment = try_join_all(reads).await?.into_iter().min().unwrap_or_default();
         if moment > reached || readers.values().any(|reader| reader.replay(moment).is_some()) {
-            replay_up_to(server, &mut readers, moment).await?;
+            replay_up_to(server, readers, moment).await?;
         }
         server.note_standby_error(String::new());
         if moment >= copied {

@@ -3,10 +3,10 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use anyhow::{anyhow, bail, ensure};
+use anyhow::{bail, ensure};
 use bytes::Bytes;
 use everstep_base::blocking;
-use futures::future::try_join_all;
+use futures::future::{join_all, try_join_all};
 use proto::everstep::peer::v1::{Entry, EntryKind};
 use proto::Message;
 use statemachine::split::FIRST_INDEX;
@@ -39,7 +39,7 @@ pub(super) struct LogReader {
     waiting: VecDeque<(i64, Bytes)>,
     /// The primary's shard row after the last entry that was read.
     shard_row: ShardRow,
-    /// Listed segments that were not read yet.
+    /// Listed segments whose entries were not added yet. A read may be canceled at any point.
     listed: VecDeque<LogName>,
 }
 
@@ -69,19 +69,19 @@ impl LogReader {
             if until > reached && (bytes >= AHEAD_BYTES || began.elapsed() >= AHEAD_TIME) {
                 return Ok(until.min(progress.until));
             }
-            let mut names = vec![self.next_segment(storage).await?];
-            if are_small {
-                let due = self.listed.iter().take_while(|name| name.first <= progress.last).count();
-                names.extend(self.listed.drain(..due.min(SMALL_SEGMENTS_AT_ONCE - 1)));
-            }
-            let read = try_join_all(names.iter().map(|name| read_segment(storage, &self.folder, *name))).await?;
+            self.list_segments(storage).await?;
+            let due = self.listed.iter().take_while(|name| name.first <= progress.last);
+            let names = Vec::from_iter(due.take(if are_small { SMALL_SEGMENTS_AT_ONCE } else { 1 }).copied());
+            let read = join_all(names.iter().map(|name| read_segment(storage, &self.folder, *name))).await;
             for (name, entries) in names.into_iter().zip(read) {
-                let Some(entries) = entries else {
+                let Some(entries) = entries? else {
+                    self.listed.clear();
                     bail!("{storage}/{}/{} is missing or damaged", self.folder, name.path());
                 };
                 let bytes = entries.iter().map(|entry| entry.payload.len()).sum::<usize>();
                 are_small = bytes <= AHEAD_BYTES / SMALL_SEGMENTS_AT_ONCE;
                 blocking::in_place(|| self.add(entries, format))?;
+                self.listed.pop_front();
             }
         }
         if progress.has_ended {
@@ -100,19 +100,19 @@ impl LogReader {
         Progress { until: self.shard_row.time, ..Progress::default() }
     }
 
-    async fn next_segment(&mut self, storage: &Storage) -> anyhow::Result<LogName> {
+    /// Makes `listed` begin with a segment that has the next entry.
+    async fn list_segments(&mut self, storage: &Storage) -> anyhow::Result<()> {
         let next = self.next();
         for back in LOOK_BACK {
-            if !self.listed.is_empty() {
-                break;
+            if self.listed.is_empty() {
+                self.listed = segments_from(storage, &self.folder, next, back).await?.into();
             }
-            self.listed = segments_from(storage, &self.folder, next, back).await?.into();
         }
-        self.listed.pop_front().ok_or_else(|| {
-            anyhow!(
-                "the primary's backup lacks log entry {next}, because it has a gap or was pruned: create the standby again"
-            )
-        })
+        ensure!(
+            self.listed.front().is_some_and(|name| name.first <= next),
+            "the primary's backup lacks log entry {next}, because it has a gap or was pruned: create the standby again"
+        );
+        Ok(())
     }
 
     fn add(&mut self, entries: Vec<Entry>, format: Format) -> anyhow::Result<()> {
@@ -147,12 +147,20 @@ impl LogReader {
         (!entries.is_empty()).then_some(Replay { first: self.first, entries })
     }
 
-    /// Forgets the entries before `next`, which the standby has applied.
+    /// Forgets the entries before `next`, which the standby has just applied.
     pub(super) fn applied(&mut self, next: u64) -> anyhow::Result<()> {
-        ensure!((self.first + 1..=self.next()).contains(&next), "another node has replayed the log meanwhile");
-        self.waiting.drain(..usize::try_from(next - self.first)?);
-        self.first = next;
+        ensure!(next > self.first && self.skip_to(next), "another node has replayed the log meanwhile");
         Ok(())
+    }
+
+    /// Forgets the entries before `next`. Returns false if this reader is elsewhere in the log.
+    pub(super) fn skip_to(&mut self, next: u64) -> bool {
+        let is_within = (self.first..=self.next()).contains(&next);
+        if is_within {
+            self.waiting.drain(..(next - self.first) as usize);
+            self.first = next;
+        }
+        is_within
     }
 }
 
@@ -229,6 +237,27 @@ mod tests {
             storage.write(&format!("p/{shard}/{}", name.path()), "entries".into()).await?;
             assert_eq!(Progress::of_all(&listed_progress(&storage, "p", &recorded).await?), expected);
         }
+        Ok(())
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_reader_goes_on_after_a_failed_read_without_reading_again() -> anyhow::Result<()> {
+        let folder = tempfile::tempdir()?;
+        let storage = Storage::open(&folder.path().to_string_lossy())?;
+        let path = |index: u64| format!("p/1/{}", LogName { first: index, last: index, time: index as i64 }.path());
+        for index in 1..=6 {
+            store(&storage, index, index, 3).await;
+        }
+        storage.write(&path(4), "damaged".into()).await?;
+        let row = Standby { next: 1, shard_row: ShardRow::default().encode().into(), ..Standby::default() };
+        let (mut reader, progress) =
+            (LogReader::new("p/1".into(), &row)?, Progress { last: 6, until: 6, has_ended: false });
+        assert!(reader.read(&storage, progress, 0, Format::V3).await.is_err());
+        storage.delete(&path(3)).await?;
+        store(&storage, 4, 4, 3).await;
+        assert!(reader.skip_to(2) && !reader.skip_to(1) && !reader.skip_to(5));
+        assert_eq!(reader.read(&storage, progress, 0, Format::V3).await?, 6);
+        assert_eq!(reader.replay(6).map(|op| (op.first, op.entries.len())), Some((2, 5)));
         Ok(())
     }
 

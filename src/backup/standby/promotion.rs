@@ -277,17 +277,18 @@ async fn take_log(server: &Arc<Server>, before: &Standby, claimed: Option<Seal>)
     Ok(())
 }
 
-/// Waits until all shards have reached a moment, for as long as they advance.
+/// Waits until all shards have reached a moment, for as long as they advance. A round that ends with a split advances only the aim.
 async fn catch_up(server: &Arc<Server>, until: i64) -> anyhow::Result<()> {
-    let (mut reached, mut since) = (row(server)?.reached, Instant::now());
-    while reached < until {
+    let moments = || row(server).map(|row| (row.reached, row.aim));
+    let (mut latest, mut since) = (moments()?, Instant::now());
+    while latest.0 < until {
         if since.elapsed() >= CATCH_UP_TIMEOUT {
-            let (status, until, reached) = (server.status().await, format_time(until), format_time(reached));
+            let (status, until, reached) = (server.status().await, format_time(until), format_time(latest.0));
             let why = standby_error(&status).unwrap_or("it does not advance");
             bail!("the storage has writes up to {until}, but this standby only up to {reached}: {why}");
         }
         sleep(CHECK_INTERVAL).await;
-        if std::mem::replace(&mut reached, row(server)?.reached) != reached {
+        if std::mem::replace(&mut latest, moments()?) != latest {
             since = Instant::now();
         }
     }

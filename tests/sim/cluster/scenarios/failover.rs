@@ -170,14 +170,19 @@ pub async fn planned(primary: &Site, standby: &Site) -> Option<Duration> {
     None
 }
 
-/// Each request of the standby takes as long as the primary needs for three segments.
-pub async fn far_behind_a_slow_bucket() {
+/// Each request of the standby takes as long as the primary needs for three segments. The primary may split shards meanwhile.
+pub async fn far_behind_a_slow_bucket(splits: bool) {
     let (primary, standby) = (Site::new(1..=3, Some(1)).with_one_shard(), Site::new(101..=101, None));
     bring_up(&primary).await;
     let _load = Load::start(&primary.nodes, 500);
     restore(&standby, true).await;
     faults::inject([Fault::Bucket(101, BucketFault::Refuses)]).await;
-    seconds(60).await;
+    for shards in [2, 4, 6] {
+        if splits {
+            super::growth::ask_for_shards(&primary, shards).await;
+        }
+        seconds(20).await;
+    }
     faults::heal();
     faults::inject([Fault::Bucket(101, BucketFault::Slow(3000))]).await;
     let promoted = eventually(0, "progress", async || promote(&standby, true).await).await;

@@ -86,7 +86,7 @@ pub async fn of_seed(seed: u64) {
         8 if seed % 100 == 68 => claims::sealed_primary_set_back(false).await,
         8 if seed % 100 == 78 => claims::promotion_is_repeated().await,
         8 if seed % 100 == 88 => claims::promoted_during_a_restore(if seed == 88 { 0 } else { 10_000 }).await,
-        9 if seed % 100 == 39 => failover::far_behind_a_slow_bucket().await,
+        9 if seed % 100 == 39 => failover::far_behind_a_slow_bucket(seed % 200 == 139).await,
         9 if seed % 50 == 49 => failover::recovered_beside_a_majority().await,
         _ => failover::run().await,
     }
