@@ -152,8 +152,8 @@ struct Results {
     /// One response for each applied entry, in log order.
     answers: Vec<Response>,
     effects: Vec<Effect>,
-    /// Each applied entry, with the hash of its writes.
-    hashes: Vec<(LogId, u64)>,
+    /// Each applied entry, with the hash of its writes, and its proposal.
+    hashes: Vec<(LogId, u64, Option<Bytes>)>,
     membership: Option<Bytes>,
     spent: Cost,
 }
@@ -209,7 +209,7 @@ impl Context {
         let before = self.store.progress();
         let meta = Meta {
             membership: results.membership,
-            ..applied_hash::advance(before.applied, &before.meta, &results.hashes)
+            ..applied_hash::advance(before.applied, &before.meta, results.hashes)
         };
         if let Err(error) = self.store.write(written, last, meta, log_bytes) {
             fatal::stop("writing a state store", error);
@@ -248,7 +248,11 @@ impl Context {
                 results.effects.extend(started.into_iter().map(|answer| Effect::TaskStarted(Box::new(answer))));
             }
             results.answers.push(response);
-            results.hashes.push((codec::log_id_to_store(&entry.log_id), txn.take_hash()));
+            let proposal = match &entry.payload {
+                EntryPayload::Normal(command) => Some(command.proposal.clone()),
+                EntryPayload::Blank | EntryPayload::Membership(_) => None,
+            };
+            results.hashes.push((codec::log_id_to_store(&entry.log_id), txn.take_hash(), proposal));
             if results.spent.exceeds(BATCH_COST_MAX) {
                 break;
             }

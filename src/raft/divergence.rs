@@ -13,10 +13,10 @@ use proto::everstep::admin::v1::AppliedHash;
 use proto::everstep::peer::v1::SnapshotManifest;
 
 use super::applied_hash::{self, exclude_each_other};
-use super::truncation::Truncation;
+use super::truncation::{Truncation, BYTES_MAX};
 use super::types::{RaftVote, TypeConfig};
 use super::{codec, Group, Groups};
-use crate::storage::{LogId, LogStore, ShardLog};
+use crate::storage::{blocking, LogId, LogStore, ShardLog};
 
 impl Group {
     /// Returns the last entry that may have been acknowledged before this node crashed, unless the entry's fate is known by
@@ -24,6 +24,15 @@ impl Group {
     pub fn unconfirmed(&self) -> Option<LogId> {
         let is_open = |last: &LogId, known: LogId| known.index < last.index && !exclude_each_other(known, *last);
         self.last_at_start.filter(|last| self.log.committed().is_none_or(|known| is_open(last, known)))
+    }
+
+    /// Returns an index up to which this replica's log has other proposals than the same terms of `history`.
+    fn term_won_twice(&self, history: &[AppliedHash]) -> Option<u64> {
+        let progress = self.store().progress();
+        let from = progress.applied.map_or(0, |id| id.index + 1);
+        // A log that cannot be read is the copy of nothing.
+        let log = blocking::in_place(|| self.log.read(from, u64::MAX, BYTES_MAX)).unwrap_or_default();
+        applied_hash::term_won_twice(&applied_hash::with_log(progress.applied, progress.meta, log), history)
     }
 }
 
@@ -67,10 +76,11 @@ impl Groups {
         if !is_binding(group, vote) {
             return Ok(());
         }
-        if let Some(index) = applied_hash::difference(&group.applied_hashes(), &terms) {
+        let difference = applied_hash::difference(&group.applied_hashes(), &terms);
+        if let Some(index) = difference.or_else(|| group.term_won_twice(&terms)) {
             let (leader, shard) = (vote.leader_id.node_id, group.shard);
             self.stop_diverged(&format!(
-                "node {leader} leads shard {shard}, and its entries up to {index} differ from those applied here"
+                "node {leader} leads shard {shard}, and its entries up to {index} differ from those here"
             ));
         }
         self.stop_if_too_old(group, &terms);
@@ -89,6 +99,7 @@ impl Groups {
         let Some(last) = self.last_acknowledged(group) else { return false };
         history.iter().any(|entry| exclude_each_other(applied_hash::id(entry), last))
             || applied_hash::difference(&group.all_applied_hashes(), history).is_some()
+            || group.term_won_twice(history).is_some()
     }
 
     /// Stops the node if a replica that is about to be dropped or overwritten is too old to be compared with `history`. A history

@@ -368,8 +368,7 @@ impl Group {
 
     /// Like [`Self::applied_hashes`], with all the terms that are stored.
     pub fn all_applied_hashes(&self) -> Vec<AppliedHash> {
-        let meta = self.store.progress().meta;
-        [meta.hashes, meta.terms].iter().flat_map(|stored| super::applied_hash::decode(stored.as_ref())).collect()
+        super::applied_hash::all(&self.store.progress().meta)
     }
 
     /// Records that a message from the group's leader has arrived. Messages from a deposed leader are ignored.

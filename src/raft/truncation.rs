@@ -12,7 +12,7 @@ use super::divergence;
 use crate::storage::{blocking, LogEntry, LogId, LogStore, ShardLog};
 
 /// Maximum size of the entries that one truncation keeps. Acknowledged entries would be the first ones.
-const BYTES_MAX: usize = 64 << 20;
+pub(super) const BYTES_MAX: usize = 64 << 20;
 
 #[derive(Clone)]
 pub(super) struct Truncation {

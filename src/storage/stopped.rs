@@ -9,7 +9,7 @@ use super::generation::Generation;
 use super::log_rows::{
     decode_entry, decode_log_id, entry_key, family, meta_key, EntryRow, Field, Payload, ENTRIES, META,
 };
-use super::state_store::LIVE;
+use super::state_store::{read_progress, Progress, LIVE};
 use super::{payload_files, LogEntry, LogId, ReadView, StoreError};
 
 /// Files of a node that is not running.
@@ -98,9 +98,18 @@ impl StoppedNode {
 
     /// Returns the rows of a shard, as far as they were flushed.
     pub fn rows(&self, shard: u32) -> Result<ReadView, StoreError> {
+        Ok(ReadView::new(Arc::new(self.generation(shard)?)))
+    }
+
+    /// Returns how far the flushed rows of a shard go.
+    pub fn progress(&self, shard: u32) -> Result<Progress, StoreError> {
+        read_progress(&self.generation(shard)?)
+    }
+
+    fn generation(&self, shard: u32) -> Result<Generation, StoreError> {
         let directory = self.directory.join("state").join(shard.to_string());
         let live =
             fs_err::read_to_string(directory.join(LIVE)).map_err(|error| StoreError::io("data directory", error))?;
-        Ok(ReadView::new(Arc::new(Generation::open_stopped(directory.join(live.trim()))?)))
+        Generation::open_stopped(directory.join(live.trim()))
     }
 }

@@ -69,8 +69,12 @@ impl Recovery {
             replicas.extend(stopped.replica(shard)?.map(|replica| (shard, replica)));
         }
         for (&shard, replica) in &replicas {
-            let last =
-                replica.last().map(|LogId { term, leader, index }| AppliedHash { term, leader, index, hash: None });
+            let last = replica.last().map(|LogId { term, leader, index }| AppliedHash {
+                term,
+                leader,
+                index,
+                ..Default::default()
+            });
             let ancestors =
                 tables::lineage(&replica.rows())?.into_iter().filter(|split| split.parent != shard).collect();
             survey.replicas.push(SurveyedReplica {

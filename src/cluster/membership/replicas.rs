@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{ensure, Context};
 use everstep_base::{blocking, periodic};
-use everstep_raft::applied_hash::{exclude_each_other, id};
+use everstep_raft::applied_hash::id;
 use everstep_raft::{first_membership, Group, OpenError};
 use everstep_storage::{StoreError, FIRST_ENTRY};
 use futures::future::try_join_all;
@@ -203,9 +203,9 @@ async fn check_for_only_copy(server: &Server, group: &Group) -> anyhow::Result<V
     let request = GreetRequest { hashes_of: vec![shard], ..Default::default() };
     let mut answer = timeout(TIMEOUT, client.greet(request)).await??.into_inner();
     let applied = answer.hashes.remove(&shard).unwrap_or_default().entries;
-    if applied.iter().any(|entry| exclude_each_other(id(entry), last)) {
+    if server.groups.may_differ(group, &applied) {
         server.groups.stop_diverged(&format!(
-            "node {leader} leads shard {shard} without entry {}, which may be committed",
+            "node {leader} leads shard {shard} without some entry up to {}, which may be committed",
             last.index
         ));
     }

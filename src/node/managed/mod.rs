@@ -93,6 +93,7 @@ pub async fn run(config: Config, options: Options, stop: CancellationToken) -> a
         () = probe::follow(node.server(), &readiness, voters_min) => None,
     };
     readiness.send_replace(Readiness::NoMember);
+    let is_leaving = lifecycle::is_leaving(node.server());
     node.shutdown().await;
     match failure {
         // A removed node idles instead of exiting. Kubernetes would restart it at once, and it would then rejoin as a
@@ -107,6 +108,8 @@ pub async fn run(config: Config, options: Options, stop: CancellationToken) -> a
             Ok(())
         }
         Some(why) => Err(anyhow!(why)),
+        // A pod can be stopped before it has seen its removal. Long after, its cluster could no longer confirm its logs.
+        None if is_leaving => check_if_obsolete(&config, &neighbours).await.map(drop),
         None => Ok(()),
     }
 }
@@ -167,16 +170,12 @@ async fn stored_place(config: &Config) -> anyhow::Result<Option<(u64, Start)>> {
         return Ok(None);
     }
     // A restored directory gets its identity at the first start.
-    let Some((node_id, incarnation)) = identity::owner(directory)? else {
+    let Some((node_id, _)) = identity::owner(directory)? else {
         return Ok(Some((config.node_id, Start::Join)));
     };
-    let origin = Origin::parse(&identity::recorded_cluster(directory)?.unwrap_or_default());
     let neighbours = Neighbours::new(config, Certificates::read(config)?.connector);
-    if lifecycle::is_obsolete(&neighbours, node_id, &incarnation, &origin).await {
-        ensure!(
-            lifecycle::refuse_only_copy(&neighbours, directory).await?,
-            "no member has confirmed yet that it has this removed node's writes"
-        );
+    if let Some(is_confirmed) = check_if_obsolete(config, &neighbours).await? {
+        ensure!(is_confirmed, "no member has confirmed yet that it has this removed node's writes");
         tracing::warn!(
             node = node_id,
             "the data directory belongs to a node that was removed or replaced; emptying it"
@@ -184,7 +183,20 @@ async fn stored_place(config: &Config) -> anyhow::Result<Option<(u64, Start)>> {
         identity::discard(directory)?;
         return Ok(None);
     }
-    Ok(Some((node_id, start_of(node_id, &origin))))
+    Ok(Some((node_id, start_of(node_id, &recorded_origin(config)?))))
+}
+
+/// If the cluster has removed or replaced the data directory's node, returns whether it has confirmed that it has all its writes.
+async fn check_if_obsolete(config: &Config, neighbours: &Neighbours) -> anyhow::Result<Option<bool>> {
+    let Some((node_id, incarnation)) = identity::owner(&config.data_dir)? else { return Ok(None) };
+    if !lifecycle::is_obsolete(neighbours, node_id, &incarnation, &recorded_origin(config)?).await {
+        return Ok(None);
+    }
+    lifecycle::refuse_only_copy(neighbours, &config.data_dir).await.map(Some)
+}
+
+fn recorded_origin(config: &Config) -> anyhow::Result<Origin> {
+    Ok(Origin::parse(&identity::recorded_cluster(&config.data_dir)?.unwrap_or_default()))
 }
 
 fn start_of(node_id: u64, origin: &Origin) -> Start {

@@ -8,6 +8,7 @@ use everstep_base::boxed;
 use everstep_base::quorum::is_majority;
 use futures::future::join_all;
 use proto::everstep::admin::v1::{ClusterStatusResponse, ShardStatus};
+use statemachine::state::MemberState;
 use tokio::sync::watch;
 use tokio::time::{sleep, Instant};
 
@@ -71,6 +72,11 @@ pub async fn wait_until_dispensable(
         phase.send_replace(Phase::WaitingToStop);
         sleep(PAUSE_MAX.mul_f64(rand::random_range(0.25..1.0))).await;
     }
+}
+
+/// Returns whether this node's removal has begun.
+pub fn is_leaving(server: &Server) -> bool {
+    matches!(server.directory.rows().state(server.directory.this_node()), MemberState::Leaving | MemberState::Removed)
 }
 
 /// Returns the phase of every other node that responds, by address. Covers members and nodes that are about to join.

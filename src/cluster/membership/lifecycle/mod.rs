@@ -18,7 +18,7 @@ mod only_copy;
 mod service;
 
 pub use entry::{find_place, is_obsolete};
-pub use exit::wait_until_dispensable;
+pub use exit::{is_leaving, wait_until_dispensable};
 pub use init::{check_all_empty, init};
 pub use neighbours::Neighbours;
 pub use only_copy::refuse_only_copy;

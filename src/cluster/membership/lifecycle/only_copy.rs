@@ -6,12 +6,12 @@ use std::path::Path;
 
 use anyhow::bail;
 use everstep_base::{blocking, boxed};
-use everstep_raft::applied_hash::{exclude_each_other, id, lacks_term_of};
+use everstep_raft::applied_hash::{exclude_each_other, id, lacks_term_of, term_won_twice, with_log};
 use everstep_raft::{too_old, Origin};
 use everstep_storage::identity::{self, Note};
 use everstep_storage::{LogId, StoppedNode, StoreError};
 use futures::future::join_all;
-use proto::everstep::admin::v1::{GreetRequest, GreetResponse, Uptime};
+use proto::everstep::admin::v1::{AppliedHash, GreetRequest, GreetResponse, Uptime};
 use statemachine::split::layout;
 use statemachine::tables;
 
@@ -94,6 +94,12 @@ impl Logs {
         Ok(Self { node, committed, last, addresses: members.into_iter().map(|node| node.peer_address).collect() })
     }
 
+    fn history(&self, shard: u32) -> Result<Vec<AppliedHash>, StoreError> {
+        let flushed = self.node.progress(shard)?;
+        let following = flushed.applied.map_or(0, |id| id.index + 1)..;
+        Ok(with_log(flushed.applied, flushed.meta, following.map_while(|index| self.node.entry(shard, index).ok()?)))
+    }
+
     /// Returns whether the answers have all that may be committed here. An error says what they lack.
     fn compare(&self, own: &Uptime, answers: &Answers, may_be_old: bool) -> Result<bool, String> {
         let splits = answers.values().map(|answer| &answer.splits[..]).max_by_key(|all| all.len()).unwrap_or_default();
@@ -107,7 +113,10 @@ impl Logs {
             let split = layout::end_of(splits, shard);
             let is_revived =
                 |split| revived_parent::is_revived(&self.node, split, &history, entry.index).unwrap_or(false);
-            if history.iter().any(|other| exclude_each_other(id(other), entry)) || split.is_some_and(is_revived) {
+            if history.iter().any(|other| exclude_each_other(id(other), entry))
+                || split.is_some_and(is_revived)
+                || term_won_twice(&self.history(shard).unwrap_or_default(), &history).is_some()
+            {
                 return Err(format!(
                     "its cluster lacks entry {} of shard {shard}, which may be committed",
                     entry.index

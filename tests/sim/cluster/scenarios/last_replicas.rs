@@ -124,6 +124,46 @@ async fn alarm_lasts_until_disarmed(site: &Site, removed: &[u64]) {
     }
 }
 
+/// A leader returns from an image, and wins the same term again. The voter with its first writes loses its vote meanwhile, or is removed.
+pub async fn term_won_twice(is_removed: bool) {
+    let site = Site::new(1..=5, None).with_one_shard();
+    let shard = come_to_rest(&site).await.shards.swap_remove(1);
+    let others = Vec::from_iter(shard.voters.iter().copied().filter(|node| *node != shard.leader));
+    let (witness, old, behind) = (shard.leader, others[0], others[1]);
+    let write = async |id| {
+        let start = async || load::start_order(client(old), id, "nobody").await.map_err(|error| error.to_string());
+        eventually(60, "progress", start).await;
+    };
+    faults::inject([Fault::Killed(behind)]).await;
+    write("early").await;
+    let image = data_dir(old).with_extension("image");
+    machines::copy_at_rest(&data_dir(old), &image);
+    elect(1, &[old], 1).await;
+    write("forgotten").await;
+    sleep(world::up_to(pick(&[0, 3000]))).await;
+    faults::inject([witness, old].map(Fault::PoweredOff)).await;
+    faults::heal();
+    machines::copy(&image, &data_dir(old));
+    site.start(behind).await;
+    site.start(old).await;
+    for id in ["late", "later", "latest"] {
+        write(id).await;
+    }
+    if is_removed {
+        let request = RemoveNodeRequest { node_id: witness, force: true, ..Default::default() };
+        let ask = async || within(20, admin(old).remove_node(request)).await.map_err(|error| error.to_string());
+        eventually(60, "progress", ask).await;
+    } else {
+        sleep(site.replace_after()).await;
+    }
+    seconds(30).await;
+    site.start(witness).await;
+    seconds(15).await;
+    let exit = exit_of(witness).unwrap_or_default();
+    let is_kept = exit.contains("only copy of acknowledged writes");
+    require(is_kept, "safety", || format!("n{witness} has given up the forgotten write: {exit}"));
+}
+
 /// A voter misses more elections than its shard remembers, and so cannot tell whether a snapshot would replace acknowledged writes.
 pub async fn voter_is_too_old() {
     let site = Site::new(1..=3, None).with_one_shard().with_short_log();

@@ -105,6 +105,7 @@ async fn of_growth(seed: u64) {
         3 => growth::under_faults(&[4, 25, 60]).await,
         4 if seed % 1000 == 804 => last_replicas::removed_long_ago().await,
         4 if seed % 1000 == 904 => last_replicas::voter_is_too_old().await,
+        4 if seed % 1000 == 604 || seed % 1000 == 704 => last_replicas::term_won_twice(seed % 1000 == 704).await,
         4 if seed % 100 == 14 => growth::restored_node_is_joined_without_room().await,
         4 if seed % 100 == 24 => growth::full_cluster_grows().await,
         4 if seed % 100 == 34 => growth::backlog_without_a_shard().await,
