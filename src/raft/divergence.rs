@@ -7,6 +7,7 @@
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
 
+use everstep_base::blocking;
 use everstep_base::simulation::{self, Safeguard};
 use openraft::raft::AppendEntriesRequest;
 use proto::everstep::admin::v1::AppliedHash;
@@ -16,7 +17,7 @@ use super::applied_hash::{self, exclude_each_other};
 use super::truncation::{Truncation, BYTES_MAX};
 use super::types::{RaftVote, TypeConfig};
 use super::{codec, Group, Groups};
-use crate::storage::{blocking, LogId, LogStore, ShardLog};
+use crate::storage::{LogId, LogStore, ShardLog};
 
 impl Group {
     /// Returns the last entry that may have been acknowledged before this node crashed, unless the entry's fate is known by
