@@ -12,7 +12,7 @@ use tokio::time::{sleep, Instant};
 use tonic::Status;
 
 use super::service::{refused, AdminService, REQUEST_TIMEOUT};
-use crate::health::problems::only_copy;
+use crate::health::problems::{only_copy, uncompared_copy};
 use crate::membership::{self, Objection, Rows};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -228,11 +228,10 @@ impl AdminService {
             if !ignore_goal {
                 membership::goal_without(rows, status, node_id)?;
             }
-            let warning = node.and_then(|node| only_copy(status, node));
+            let warning = node.and_then(|node| only_copy(status, node).or_else(|| uncompared_copy(status, node)));
             if let Some(warning) = warning.as_ref().filter(|_| !force) {
-                return Err(Objection::WhileDown(format!(
-                    "{warning}. Start the node if you can, or give such writes up with --force"
-                )));
+                let remedy = if node.is_some_and(|node| node.up) { "Try again" } else { "Start the node if you can" };
+                return Err(Objection::WhileDown(format!("{warning}. {remedy}, or give such writes up with --force")));
             }
             let notes = warning.into_iter().chain([note]).filter(|note| !note.is_empty());
             Ok(Vec::from_iter(notes).join("; "))

@@ -18,7 +18,7 @@ pub(crate) mod liveness;
 mod monitor;
 pub(crate) mod problems;
 pub(crate) mod removed;
-mod replaced;
+pub(crate) mod replaced;
 pub(crate) mod rollback;
 pub(crate) mod round_trips;
 pub(crate) mod status;

@@ -12,7 +12,7 @@ use statemachine::state::MemberState;
 
 use super::status::backup_of;
 use super::{divergence, liveness, round_trips, survival};
-use crate::{failover, lack_of_room, member_state, ReadOnly};
+use crate::{failover, lack_of_room, member_state, ReadOnly, SYSTEM_SHARD};
 
 /// Minimum number of voters with which a shard survives the loss of one voter.
 pub const VOTERS_MIN: usize = 3;
@@ -165,6 +165,25 @@ fn restarted_without(status: &ClusterStatusResponse, down: u64) -> Option<u64> {
     Some(starts.find(|start| start.until > confirmed)?.node_id)
 }
 
+/// Warns of a node that is up, but has not compared a replica with its leader's since another node started with an unchecked disk.
+pub(crate) fn uncompared_copy(status: &ClusterStatusResponse, node: &NodeStatus) -> Option<String> {
+    let (id, stopped) = (node.node_id, node.uptime.as_ref().filter(|_| node.up)?.downtimes.first()?.from);
+    let mut starts = status.nodes.iter().flat_map(|node| &node.uptime).flat_map(|uptime| &uptime.unchecked_starts);
+    let other = starts.find(|start| start.node_id != id && start.until > stopped)?.node_id;
+    let is_uncompared = |shard: &&ShardStatus| match node.replicas.iter().find(|replica| replica.shard == shard.shard) {
+        Some(replica) => {
+            replica.hashes.first().is_some_and(|applied| applied.term < shard.term)
+                || divergence::problem(shard.shard, &status.nodes).is_some()
+        }
+        // The node is still opening its replicas.
+        None => shard.voters.contains(&id) || (shard.shard == SYSTEM_SHARD && stopped > 0),
+    };
+    let shard = shard_name(status.shards.iter().find(is_uncompared)?.shard);
+    Some(format!(
+        "node {id} has not caught up with {shard} yet, and may have the only copy of some writes if the disk of node {other} was set back"
+    ))
+}
+
 /// Returns the removed nodes that have reported writes which the cluster may lack.
 pub fn removed_with_writes(status: &ClusterStatusResponse) -> BTreeSet<u64> {
     status.nodes.iter().flat_map(|node| node.removed_with_writes.iter().copied()).collect()
@@ -306,7 +325,9 @@ pub(crate) fn shard_name(shard: u32) -> String {
 
 #[cfg(test)]
 mod tests {
-    use proto::everstep::admin::v1::{FollowerStatus, RoundTrip, ShardReplica, UncheckedStart, Uptime};
+    use proto::everstep::admin::v1::{
+        AppliedHash, Downtime, FollowerStatus, RoundTrip, ShardReplica, UncheckedStart, Uptime,
+    };
     use statemachine::standby::Stage;
     use statemachine::time::MINUTE;
 
@@ -405,6 +426,24 @@ mod tests {
             only_copy(&status, &status.nodes[2]).is_some()
         };
         assert_eq!([(5, 5), (10, 10), (10, 20), (0, 90), (20, 20)].map(is_warned_of), [true, true, true, true, false]);
+    }
+
+    #[test]
+    fn a_node_that_has_just_returned_may_have_the_only_copy_until_it_follows_its_leader() {
+        let is_warned_of = |(stopped, applied_term): (i64, Option<u64>)| {
+            let mut status = healthy(3);
+            status.shards[0].term = 5;
+            let applied = applied_term.map(|term| vec![AppliedHash { term, ..Default::default() }]);
+            status.nodes[2].replicas.extend(applied.map(|hashes| ReplicaStatus { hashes, ..Default::default() }));
+            status.nodes[2].uptime = Some(Uptime {
+                downtimes: vec![Downtime { from: stopped * MINUTE, until: 30 * MINUTE }],
+                unchecked_starts: vec![UncheckedStart { node_id: 2, from: 10 * MINUTE, until: 15 * MINUTE }],
+                ..Default::default()
+            });
+            uncompared_copy(&status, &status.nodes[2]).is_some()
+        };
+        let cases = [(10, None), (10, Some(4)), (10, Some(5)), (20, None), (20, Some(4))];
+        assert_eq!(cases.map(is_warned_of), [true, true, false, false, false]);
     }
 
     #[test]

@@ -25,15 +25,19 @@ pub(super) fn may_have_forgotten(start: &UncheckedStart, times: &RangeInclusive<
     start.from.saturating_sub(MARGIN) <= *times.end() && *times.start() <= start.until.saturating_add(MARGIN)
 }
 
+/// Returns the test for the files of `node`.
+pub(crate) fn is_in_doubt(node: u64, mut starts: Vec<UncheckedStart>) -> impl Fn(&File) -> bool {
+    starts.retain(|start| start.node_id != node);
+    move |file| match file.verdict {
+        Verdict::Open => starts.iter().any(|start| may_have_forgotten(start, &file.proposed)),
+        Verdict::InDoubt => true,
+        Verdict::Cleared => false,
+    }
+}
+
 impl Server {
     fn is_in_doubt(&self) -> impl Fn(&File) -> bool + Send + 'static {
-        let mut starts = self.uptimes.own().unchecked_starts;
-        starts.retain(|start| start.node_id != self.directory.this_node());
-        move |file| match file.verdict {
-            Verdict::Open => starts.iter().any(|start| may_have_forgotten(start, &file.proposed)),
-            Verdict::InDoubt => true,
-            Verdict::Cleared => false,
-        }
+        is_in_doubt(self.directory.this_node(), self.uptimes.own().unchecked_starts)
     }
 
     pub(crate) fn entries_in_doubt(&self) -> u64 {

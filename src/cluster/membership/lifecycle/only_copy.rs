@@ -9,14 +9,14 @@ use everstep_base::{blocking, boxed};
 use everstep_raft::applied_hash::{exclude_each_other, id, lacks_term_of, term_won_twice, with_log};
 use everstep_raft::{too_old, Origin};
 use everstep_storage::identity::{self, Note};
-use everstep_storage::{LogId, StoppedNode, StoreError};
+use everstep_storage::{truncated, LogId, StoppedNode, StoreError};
 use futures::future::join_all;
 use proto::everstep::admin::v1::{AppliedHash, GreetRequest, GreetResponse, Uptime};
 use statemachine::split::layout;
 use statemachine::tables;
 
 use super::Neighbours;
-use crate::health::rollback;
+use crate::health::{replaced, rollback};
 use crate::membership::revived_parent;
 use crate::SYSTEM_SHARD;
 
@@ -36,7 +36,12 @@ pub async fn refuse_only_copy(neighbours: &Neighbours, directory: &Path) -> anyh
     // The cluster forgets its oldest terms, so the node remembers a confirmation. Versions before 0.4.0 stored neither terms nor uptimes.
     let ends = String::from_iter(logs.last.iter().map(|(shard, id)| format!("{shard}:{}:{};", id.term, id.index)));
     let may_be_old = own.written == 0 || Note::ConfirmedEnds.read(directory)?.as_ref() == Some(&ends);
-    match blocking::in_place(|| logs.compare(&own, &answers, may_be_old)) {
+    let node = identity::owner(directory)?.map_or(0, |(node, _)| node);
+    let compare = || match has_entries_in_doubt(directory, node, &own, &answers) {
+        true => Err("it has replaced entries that are in doubt".into()),
+        false => logs.compare(&own, &answers, may_be_old),
+    };
+    match blocking::in_place(compare) {
         Ok(true) => {
             let written = Note::ConfirmedEnds.write(directory, &ends);
             written.unwrap_or_else(|error| tracing::debug!(%error, "cannot record that the cluster has all writes"));
@@ -45,8 +50,7 @@ pub async fn refuse_only_copy(neighbours: &Neighbours, directory: &Path) -> anyh
         // Versions before 0.4.0 can never tell.
         Ok(false) => Ok(answers.values().any(|answer| answer.own_incarnation.is_empty())),
         Err(why) => {
-            let removed_with_writes = identity::owner(directory)?.map_or(0, |(node, _)| node);
-            let alarm = GreetRequest { removed_with_writes, hashes_of: Vec::new(), ..request };
+            let alarm = GreetRequest { removed_with_writes: node, hashes_of: Vec::new(), ..request };
             join_all(answers.keys().map(|address| neighbours.greet_with(address, alarm.clone()))).await;
             bail!(
                 "this node was removed, but {why}. This node may have the only copy of acknowledged writes: keep its data \
@@ -54,6 +58,12 @@ pub async fn refuse_only_copy(neighbours: &Neighbours, directory: &Path) -> anyh
             )
         }
     }
+}
+
+fn has_entries_in_doubt(directory: &Path, node: u64, own: &Uptime, answers: &Answers) -> bool {
+    let uptimes = answers.values().flat_map(|answer| &answer.uptime).chain([own]);
+    let starts = uptimes.flat_map(|uptime| uptime.unchecked_starts.iter().copied()).collect();
+    truncated::files(directory).unwrap_or_default().iter().any(replaced::is_in_doubt(node, starts))
 }
 
 /// Asks the nodes that this one knows, and then the other members that they know. Any of them may have the only replica that answers.

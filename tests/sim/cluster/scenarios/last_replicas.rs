@@ -124,8 +124,17 @@ async fn alarm_lasts_until_disarmed(site: &Site, removed: &[u64]) {
     }
 }
 
-/// A leader returns from an image, and wins the same term again. The voter with its first writes loses its vote meanwhile, or is removed.
-pub async fn term_won_twice(is_removed: bool) {
+/// What happens to the only node with a forgotten write.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Witness {
+    LosesItsVote,
+    IsRemoved,
+    /// It is removed without force just as it starts.
+    IsRemovedAtItsStart,
+}
+
+/// A leader returns from an image, and wins the same term again, while the voter with its first writes is away.
+pub async fn term_won_twice(fate: Witness) {
     let site = Site::new(1..=5, None).with_one_shard();
     let shard = come_to_rest(&site).await.shards.swap_remove(1);
     let others = Vec::from_iter(shard.voters.iter().copied().filter(|node| *node != shard.leader));
@@ -149,7 +158,13 @@ pub async fn term_won_twice(is_removed: bool) {
     for id in ["late", "later", "latest"] {
         write(id).await;
     }
-    if is_removed {
+    if fate == Witness::IsRemovedAtItsStart {
+        let request = RemoveNodeRequest { node_id: witness, ..Default::default() };
+        let remove = async { within(20, admin(old).remove_node(request)).await };
+        let (removed, ()) = tokio::join!(remove, site.start(witness));
+        return require(removed.is_err(), "safety", || format!("n{witness} is removed with the forgotten write"));
+    }
+    if fate == Witness::IsRemoved {
         let request = RemoveNodeRequest { node_id: witness, force: true, ..Default::default() };
         let ask = async || within(20, admin(old).remove_node(request)).await.map_err(|error| error.to_string());
         eventually(60, "progress", ask).await;

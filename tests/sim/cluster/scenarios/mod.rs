@@ -10,7 +10,7 @@ mod lost_disks;
 mod mishaps;
 mod settings;
 
-use self::last_replicas::Ending;
+use self::last_replicas::{Ending, Witness};
 use crate::faults::Fault;
 
 /// The seeds from this one on move replicas and split shards.
@@ -105,7 +105,9 @@ async fn of_growth(seed: u64) {
         3 => growth::under_faults(&[4, 25, 60]).await,
         4 if seed % 1000 == 804 => last_replicas::removed_long_ago().await,
         4 if seed % 1000 == 904 => last_replicas::voter_is_too_old().await,
-        4 if seed % 1000 == 604 || seed % 1000 == 704 => last_replicas::term_won_twice(seed % 1000 == 704).await,
+        4 if seed % 1000 == 504 => last_replicas::term_won_twice(Witness::IsRemovedAtItsStart).await,
+        4 if seed % 1000 == 604 => last_replicas::term_won_twice(Witness::LosesItsVote).await,
+        4 if seed % 1000 == 704 => last_replicas::term_won_twice(Witness::IsRemoved).await,
         4 if seed % 100 == 14 => growth::restored_node_is_joined_without_room().await,
         4 if seed % 100 == 24 => growth::full_cluster_grows().await,
         4 if seed % 100 == 34 => growth::backlog_without_a_shard().await,
