@@ -503,6 +503,6 @@ impl Drop for InFlight {
 }
 
 /// Returns the time that a node may take to answer before its connections are replaced.
-pub(super) fn answer_timeout(config: &RaftConfig) -> Duration {
+pub fn answer_timeout(config: &RaftConfig) -> Duration {
     (config.election_max * 4).max(Duration::from_secs(2))
 }

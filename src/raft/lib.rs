@@ -85,7 +85,7 @@ pub use everstep_base::config::RaftConfig;
 use everstep_base::{periodic, transport};
 use everstep_storage as storage;
 pub use failed_entry::{FailedEntry, Stage};
-pub use group::{Applied, Group, Leadership};
+pub use group::{answer_timeout, Applied, Group, Leadership};
 pub use groups::Groups;
 pub use identity::{Identity, Origin};
 pub use log_hold::{LogHold, LogHoldOptions};

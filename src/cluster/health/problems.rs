@@ -1,5 +1,6 @@
 //! Summarizes a cluster's status for operators: the state of each node in a word, and a list of problems.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -160,7 +161,8 @@ pub(crate) fn only_copy(status: &ClusterStatusResponse, node: &NodeStatus) -> Op
 /// two may have run unseen by the others.
 fn restarted_without(status: &ClusterStatusResponse, down: u64) -> Option<u64> {
     let uptimes = || status.nodes.iter().flat_map(|node| &node.uptime);
-    let (_, &confirmed) = uptimes().filter_map(|it| it.seen.get(&down).zip(it.seen_confirmed.get(&down))).max()?;
+    let witnessed = uptimes().filter_map(|it| it.seen.get(&down).zip(it.seen_confirmed.get(&down)));
+    let (_, &confirmed) = witnessed.max_by_key(|&(seen, confirmed)| (seen, Reverse(confirmed)))?;
     let mut starts = uptimes().flat_map(|uptime| &uptime.unchecked_starts).filter(|start| start.node_id != down);
     Some(starts.find(|start| start.until > confirmed)?.node_id)
 }

@@ -33,7 +33,7 @@ impl Server {
         if self.removed_with_writes.nodes.lock().insert(node) {
             tracing::error!(
                 node,
-                "a removed node may have the only copy of acknowledged writes: see docs/repair.md#a-node-has-diverged"
+                "a removed node may have the only copy of acknowledged writes: see docs/repair.md#a-removed-node-has-returned"
             );
         }
         self.store_removed().await

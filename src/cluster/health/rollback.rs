@@ -6,6 +6,7 @@
 //! alarm. Nodes store the rollbacks that they know, and pass them on.
 //!
 //! An image of the last seconds lacks no timestamp. So nodes also pass on the starts at which a node could not rule one out.
+//! Such a start lowers each `confirmed` time that was set without knowing of it, because the two come from different clocks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -13,13 +14,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use everstep_base::periodic;
-use everstep_raft::Origin;
+use everstep_base::quorum::has_quorum;
+use everstep_raft::{answer_timeout, Group, Origin};
 use everstep_storage::identity::Note;
 use everstep_storage::{LogStore, StoreError};
 use parking_lot::Mutex;
 use proto::everstep::admin::v1::{Downtime, UncheckedStart, Uptime};
 use proto::Message;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 use super::replaced::may_have_forgotten;
 use crate::{NodeMetadata, Server};
@@ -33,6 +36,8 @@ pub(crate) struct Uptimes {
     others: Mutex<BTreeMap<u64, Uptime>>,
     /// The nodes that were rolled back since the cluster last had no problem.
     pub(super) rolled_back: Mutex<BTreeSet<u64>>,
+    /// When this node has started, or has last learned of an unchecked start.
+    doubted: Mutex<Instant>,
     has_news: Notify,
 }
 
@@ -48,6 +53,7 @@ impl Uptimes {
             own: Mutex::new(own),
             others: Mutex::default(),
             rolled_back: Mutex::default(),
+            doubted: Mutex::new(Instant::now()),
             has_news: Notify::new(),
         })
     }
@@ -71,12 +77,34 @@ fn restarted(mut uptime: Uptime, now: i64) -> Uptime {
     uptime
 }
 
-fn add_starts(uptime: &mut Uptime, starts: &[UncheckedStart]) {
-    let all = &mut uptime.unchecked_starts;
+/// Returns whether any of the starts is new.
+fn add_starts(uptime: &mut Uptime, starts: &[UncheckedStart]) -> bool {
+    let (before, all) = (uptime.unchecked_starts.clone(), &mut uptime.unchecked_starts);
     all.extend(starts);
     all.sort_by_key(|start| std::cmp::Reverse((start.until, start.from, start.node_id)));
     all.dedup();
     all.truncate(UNCHECKED_STARTS_MAX);
+    let limit = before_unknown(all, &before);
+    // A node that has just joined has nothing to do with them.
+    if uptime.downtimes.len() > 1 || !uptime.seen.is_empty() {
+        uptime.confirmed = uptime.confirmed.min(limit);
+    }
+    uptime.seen_confirmed.values_mut().for_each(|confirmed| *confirmed = limit.min(*confirmed));
+    limit < i64::MAX
+}
+
+/// Returns a time before all of the `starts` that are not `known`.
+fn before_unknown(starts: &[UncheckedStart], known: &[UncheckedStart]) -> i64 {
+    let unknown = starts.iter().filter(|start| !known.contains(start));
+    unknown.map(|start| start.until.saturating_sub(1)).min().unwrap_or(i64::MAX)
+}
+
+/// Returns whether a replica follows a leader, or leads a majority that has its entries.
+fn is_shared(group: &Group, this_node: u64) -> bool {
+    let status = group.status();
+    let current = status.followers.iter().filter(|follower| !follower.is_late).map(|follower| follower.node);
+    let has_majority = has_quorum(&status.voters.iter().copied().collect(), &current.chain([this_node]).collect());
+    group.has_leader() && (!group.is_leader() || has_majority)
 }
 
 /// Returns the downtime of a node during which the witness has seen it write.
@@ -114,7 +142,9 @@ impl Server {
         else {
             return;
         };
-        add_starts(&mut self.uptimes.own.lock(), &uptime.unchecked_starts);
+        if add_starts(&mut self.uptimes.own.lock(), &uptime.unchecked_starts) {
+            *self.uptimes.doubted.lock() = Instant::now();
+        }
         uptime.rollbacks.iter().for_each(|(node, start)| self.note_rollback(*node, *start));
         // This node's clock may have gone back with its disk.
         if let Some(&seen) = uptime.seen.get(&this_node).filter(|seen| **seen > own.written && own.written > 0) {
@@ -154,6 +184,13 @@ impl Server {
         }
     }
 
+    /// Returns whether other nodes have shown since the last unchecked start that they have what this one has committed.
+    fn are_logs_shared(&self) -> bool {
+        // A replica notices the loss of its leader or quorum only after a while.
+        self.uptimes.doubted.lock().elapsed() > answer_timeout(self.groups.config())
+            && self.groups.groups().iter().all(|group| is_shared(group, self.directory.this_node()))
+    }
+
     /// Writes a new timestamp. The other nodes learn of it only once it is on disk.
     pub(crate) async fn write_uptime(&self) {
         let is_confirmed = self.directory.cluster().is_some()
@@ -169,7 +206,10 @@ impl Server {
             own.seen.retain(|node, _| is_member(node));
             own.seen.extend(others.iter().map(|(node, uptime)| (*node, uptime.written)));
             own.seen_confirmed.retain(|node, _| is_member(node));
-            own.seen_confirmed.extend(others.iter().map(|(node, uptime)| (*node, uptime.confirmed)));
+            for (node, its) in others.iter() {
+                let confirmed = its.confirmed.min(before_unknown(&own.unchecked_starts, &its.unchecked_starts));
+                own.seen_confirmed.insert(*node, confirmed);
+            }
             own.doubts_log &= !is_confirmed;
             own.clone()
         };
@@ -177,7 +217,7 @@ impl Server {
         next.written = crate::now().max(next.written).max(started) + 1;
         if self.entries_in_doubt() > 0 {
             next.confirmed = 0;
-        } else if is_confirmed && self.alarms.borrow().leaderless_shards().is_empty() {
+        } else if is_confirmed && self.are_logs_shared() {
             next.confirmed = next.written;
         }
         let record_syncs = || {
@@ -194,7 +234,8 @@ impl Server {
         match self.write_note(Note::Uptime, hex::encode(next.encode_to_vec())).await {
             Ok(()) => {
                 let mut own = self.uptimes.own.lock();
-                (own.written, own.confirmed) = (next.written, next.confirmed);
+                let limit = before_unknown(&own.unchecked_starts, &next.unchecked_starts);
+                (own.written, own.confirmed) = (next.written, next.confirmed.min(limit));
             }
             Err(error) => tracing::debug!(%error, "cannot record that this node runs"),
         }
@@ -229,5 +270,16 @@ mod tests {
         assert_eq!([9, 10, 11, 51].map(|seen| is_rolled_back(&first, seen)), [false, false, true, false]);
         let with_a_late_clock = restarted(Uptime { written: 60, ..first }, 5);
         assert_eq!([11, 55, 60, 61].map(|seen| is_rolled_back(&with_a_late_clock, seen)), [true, false, false, false]);
+    }
+
+    #[test]
+    fn a_start_by_a_slow_clock_comes_after_all_confirmations_that_did_not_know_it() {
+        let (seen, seen_confirmed) = ([(3, 100)].into(), [(3, 100)].into());
+        let mut uptime = Uptime { confirmed: 100, seen, seen_confirmed, ..Default::default() };
+        let start = [UncheckedStart { node_id: 2, from: 40, until: 50 }];
+        assert!(add_starts(&mut uptime, &start));
+        assert_eq!((uptime.confirmed, uptime.seen_confirmed[&3]), (49, 49));
+        uptime.confirmed = 110;
+        assert!(!add_starts(&mut uptime, &start) && uptime.confirmed == 110);
     }
 }

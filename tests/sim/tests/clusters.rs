@@ -148,6 +148,7 @@ fn removed_nodes_that_are_too_old_to_compare_are_reported() {
 
 #[test]
 fn a_term_that_was_won_twice_is_noticed_before_its_last_copy_is_deleted() {
+    passes(&["1000404"], "faults");
     passes(&["1000504"], "faults");
     passes(&["1000604"], "faults");
     passes(&["1000704"], "faults");

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use everstep_cluster::{problems, wait_for_backup};
+use futures::future::OptionFuture;
 use proto::everstep::admin::v1::{DisarmRequest, RemoveNodeRequest, TransferLeaderRequest};
 use tokio::time::sleep;
 
@@ -131,6 +132,8 @@ pub enum Witness {
     IsRemoved,
     /// It is removed without force just as it starts.
     IsRemovedAtItsStart,
+    /// It runs for a while without the shard's other voters, and is then removed without force.
+    RunsAlone,
 }
 
 /// A leader returns from an image, and wins the same term again, while the voter with its first writes is away.
@@ -153,15 +156,24 @@ pub async fn term_won_twice(fate: Witness) {
     faults::inject([witness, old].map(Fault::PoweredOff)).await;
     faults::heal();
     machines::copy(&image, &data_dir(old));
+    if fate == Witness::RunsAlone {
+        for (node, time) in [(old, 4), (witness, pick(&[5, 7, 12]))] {
+            site.start(node).await;
+            seconds(time).await;
+            faults::inject([Fault::Killed(node)]).await;
+            faults::heal();
+        }
+    }
     site.start(behind).await;
     site.start(old).await;
     for id in ["late", "later", "latest"] {
         write(id).await;
     }
-    if fate == Witness::IsRemovedAtItsStart {
+    if matches!(fate, Witness::IsRemovedAtItsStart | Witness::RunsAlone) {
         let request = RemoveNodeRequest { node_id: witness, ..Default::default() };
         let remove = async { within(20, admin(old).remove_node(request)).await };
-        let (removed, ()) = tokio::join!(remove, site.start(witness));
+        let start = OptionFuture::from((fate == Witness::IsRemovedAtItsStart).then(|| site.start(witness)));
+        let (removed, _) = tokio::join!(remove, start);
         return require(removed.is_err(), "safety", || format!("n{witness} is removed with the forgotten write"));
     }
     if fate == Witness::IsRemoved {

@@ -105,6 +105,7 @@ async fn of_growth(seed: u64) {
         3 => growth::under_faults(&[4, 25, 60]).await,
         4 if seed % 1000 == 804 => last_replicas::removed_long_ago().await,
         4 if seed % 1000 == 904 => last_replicas::voter_is_too_old().await,
+        4 if seed % 1000 == 404 => last_replicas::term_won_twice(Witness::RunsAlone).await,
         4 if seed % 1000 == 504 => last_replicas::term_won_twice(Witness::IsRemovedAtItsStart).await,
         4 if seed % 1000 == 604 => last_replicas::term_won_twice(Witness::LosesItsVote).await,
         4 if seed % 1000 == 704 => last_replicas::term_won_twice(Witness::IsRemoved).await,
