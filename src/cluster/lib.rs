@@ -23,6 +23,7 @@ pub use admin::failover::Failover;
 pub use admin::service::AdminService;
 pub use everstep_base::clock::now;
 pub use health::alarms::Alarms;
+pub use health::only_copy::wait_for_only_copy;
 pub use health::problems::{problems, removed_with_writes, NodeState, VOTERS_MIN};
 pub use health::status::{has_all_shards, NodeMetadata};
 pub use health::survival;
@@ -31,7 +32,9 @@ pub use membership::bootstrap::{bootstrap, Bootstrap, BootstrapError};
 pub use membership::drain::{drain, Draining};
 pub use membership::recover::Recovery;
 pub use membership::survey::RecoveryPlan;
-pub use membership::{has_planned_voters, lack_of_room, lifecycle, member_state, splits, wait_for_backup};
+pub use membership::{
+    has_planned_voters, lack_of_room, lifecycle, member_state, splits, wait_for_backup, wait_for_successor,
+};
 pub use routing::directory::Directory;
 pub use routing::error::RouteError;
 pub use routing::leader::LeaderHooks;

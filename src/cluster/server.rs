@@ -15,7 +15,6 @@ use tokio::time::Instant;
 
 use crate::admin::failover::FailoverState;
 use crate::health::links::Links;
-use crate::health::removed::RemovedWithWrites;
 use crate::health::rollback::Uptimes;
 use crate::health::round_trips::RoundTrips;
 use crate::membership::Founders;
@@ -40,7 +39,6 @@ pub struct Server {
     pub(crate) links: Links,
     pub(crate) round_trips: RoundTrips,
     pub(crate) uptimes: Uptimes,
-    pub(crate) removed_with_writes: RemovedWithWrites,
     pub(crate) undecided: Undecided,
     /// The continuous backup's status. `None` if no continuous backup is configured.
     pub(crate) backup: Mutex<Option<BackupStatus>>,
@@ -54,8 +52,7 @@ impl Server {
         let founders = Founders::parse(&Note::Founders.read(&metadata.data_dir)?.unwrap_or_default());
         let failover = FailoverState::load(&metadata.data_dir)?;
         options.directory.require_lease(failover.needs_lease(metadata.wants_lease));
-        let uptimes = Uptimes::load(&metadata, options.groups.log_store())?;
-        let removed_with_writes = RemovedWithWrites::load(&metadata.data_dir)?;
+        let uptimes = Uptimes::load(&metadata, &options.groups)?;
         if uptimes.own().doubts_log {
             options.groups.keep_unconfirmed_entries();
         }
@@ -66,7 +63,6 @@ impl Server {
             router: Router::new(options, Box::new(server.clone())),
             metadata,
             uptimes,
-            removed_with_writes,
             starting_since: Mutex::new(Some(Instant::now())),
             draining: Draining::default(),
             alarms: watch::Sender::default(),

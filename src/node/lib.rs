@@ -68,11 +68,17 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 #[boxed]
 pub async fn run(config: Config, member_file: Option<PathBuf>, stop: CancellationToken) -> anyhow::Result<()> {
     let ended = run_until_stopped(config.clone(), Bootstrap { member_file, ..plan(&config) }, stop).await;
-    if ended.as_ref().is_err_and(|error| error.is::<Removed>()) {
-        let neighbours = lifecycle::Neighbours::new(&config, Certificates::read(&config)?.connector);
-        if !lifecycle::refuse_only_copy(&neighbours, &config.data_dir).await? {
+    let Err(error) = &ended else { return ended };
+    let neighbours = || anyhow::Ok(lifecycle::Neighbours::new(&config, Certificates::read(&config)?.connector));
+    if error.is::<Removed>() {
+        if !lifecycle::refuse_only_copy(&neighbours()?, &config.data_dir).await? {
             tracing::warn!("no member has confirmed that it has this node's writes; start the node again to ask again");
         }
+    } else if matches!(error.downcast_ref(), Some(BootstrapError::Refused(_)))
+        && storage::identity::has_replicas(&config.data_dir)?
+    {
+        // A cluster that has forgotten this node may have given its id to another one.
+        lifecycle::check_if_obsolete(&neighbours()?, &config.data_dir).await?;
     }
     ended
 }

@@ -47,14 +47,12 @@ pub enum Note {
     Uptime,
     /// The surveys of a recovery from several nodes, until this node has done its part. Empty afterwards.
     Recovery,
-    /// The removed nodes that may have writes which the cluster lacks.
-    RemovedWithWrites,
     /// The ends of this removed node's logs, once its cluster has confirmed that it has them.
     ConfirmedEnds,
 }
 
 impl Note {
-    const ALL: [Self; 16] = [
+    const ALL: [Self; 15] = [
         Self::Founders,
         Self::Started,
         Self::Standby,
@@ -69,7 +67,6 @@ impl Note {
         Self::RestoredBy,
         Self::Uptime,
         Self::Recovery,
-        Self::RemovedWithWrites,
         Self::ConfirmedEnds,
     ];
 
@@ -89,7 +86,6 @@ impl Note {
             Self::RestoredBy => "restored-by",
             Self::Uptime => "uptime",
             Self::Recovery => "recovery",
-            Self::RemovedWithWrites => "removed-with-writes",
             Self::ConfirmedEnds => "confirmed-ends",
         }
     }

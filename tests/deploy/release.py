@@ -129,6 +129,17 @@ class Release:
 
         until(f"the cluster is whole with the nodes {node_ids}", lambda: is_rolled_out() and is_whole())
 
+    def await_replacement(self, old, new):
+        """Waits until the node `new` has the place of `old`. Returns whether the lost volume has raised an alarm."""
+
+        def status():
+            done = self.everstep("cluster", "status", "--json", succeeds=None)
+            status = json.loads(done.stdout) if done.returncode in (0, 2) else {"nodes": []}
+            return any((node["id"], node["member"]) == (new, "active") for node in status["nodes"]) and status
+
+        problems = until(f"node {new} has replaced node {old}", status)["problems"]
+        return any(f"the removed node {old} may have the only copy" in line for line in problems)
+
     def call(self, pod, method, request):
         address, options = f"{address_of(pod)}:7233", [("grpc.enable_http_proxy", 0)]
         if self.certificates:

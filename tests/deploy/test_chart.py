@@ -247,6 +247,9 @@ def test_an_installation_of_a_released_chart_upgrades(release, version):
         release.await_whole(1, 2, 3)
         assert not release.get("batch:jobs")["items"]
         release.lose_volume("orders-1")
+        # For some seconds after the upgrade of another node, the lost volume may have the only copy of a write.
+        if release.await_replacement(2, 102):
+            release.everstep("cluster", "disarm", "--yes")
         release.await_whole(1, 102, 3)
 
 
@@ -255,6 +258,14 @@ def test_an_upgrade_mends_a_pod_of_the_chart_0_2_0_that_has_lost_its_volume(rele
     release.lose_volume("orders-1")
     until("orders-1 is refused", lambda: "another data directory" in release.kubelet.log("orders-1"))
     release.upgrade(image={"tag": ""}, upgradeWithUnreadyPods=True)
+    until("the lost volume raises an alarm", lambda: release.await_replacement(2, 102))
+    until(
+        "the alarm is ended",
+        lambda: (
+            release.everstep("cluster", "disarm", "--yes", succeeds=None).returncode == 0
+            and release.everstep("cluster", "status", succeeds=None).returncode == 0
+        ),
+    )
     release.await_whole(1, 102, 3)
     release.assert_has(release.acknowledged)
 

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::bail;
 use everstep_base::config::duration;
 use everstep_base::output::Output;
-use everstep_cluster::member_state;
+use everstep_cluster::{member_state, VOTERS_MIN};
 use proto::everstep::admin::v1 as admin;
 use proto::everstep::admin::v1::{ClusterStatusResponse, ShardStatus};
 use statemachine::state::MemberState;
@@ -39,7 +39,7 @@ pub(super) struct Join {
 
 #[derive(clap::Args)]
 struct Removal {
-    /// Go on although the node is down, and may have the only copy of acknowledged writes.
+    /// Remove the node even if it may have the only copy of acknowledged writes, now or before the removal has ended.
     #[arg(long)]
     force: bool,
 }
@@ -133,7 +133,7 @@ impl Join {
                 .any(|node| node.node_id == id && node.up && member_state(&node.member) == MemberState::Active)
         };
         let missing = format!("node {id} is not in its place yet: see `everstep cluster status`. If that does not list it, start it with \
-             `join` in its configuration");
+             `join` in its configuration, and with a new id if this one was ever removed");
         wait(&self.nodes, self.timeout, &joined, &missing, output).await?;
         Ok(format!("node {id} is in its place"))
     }
@@ -155,7 +155,20 @@ impl Replace {
         let done = format!("node {old} leaves and node {new} takes its place");
         let nodes = self.nodes.outlasting(old).await?;
         let begun = report(nodes.any().await?.replace_node(request).await, &done)?;
-        wait_until_removed(&nodes, old, &self.waiting, begun, output).await
+        let removed = wait_until_removed(&nodes, old, &self.waiting, begun, output).await?;
+        if !self.waiting.no_wait {
+            // The old node can leave although its replacement has failed meanwhile.
+            let is_in_place = |status: &ClusterStatusResponse| {
+                status.nodes.iter().any(|node| node.node_id == new && node.up)
+                    && status.shards.iter().all(|shard| shard.voters.len() >= status.nodes.len().min(VOTERS_MIN))
+            };
+            if !nodes.status().await.is_ok_and(|status| is_in_place(&status)) {
+                output.step(&format!("  waiting for node {new}"))?;
+            }
+            let missed = format!("{removed}, but node {new} has not taken its place");
+            wait(&nodes, self.waiting.timeout, &is_in_place, &missed, output).await?;
+        }
+        Ok(removed)
     }
 }
 
@@ -254,7 +267,12 @@ pub(super) async fn wait(
                 return Ok(());
             }
             let moves = status.shards.iter().filter_map(progress).chain(everstep_cluster::lack_of_room(status));
-            let waits = [everstep_cluster::wait_for_backup(status), everstep_cluster::splits::progress(status)];
+            let waits = [
+                everstep_cluster::wait_for_backup(status),
+                everstep_cluster::wait_for_only_copy(status),
+                everstep_cluster::wait_for_successor(status),
+                everstep_cluster::splits::progress(status),
+            ];
             let lines = Vec::from_iter(moves.chain(waits.into_iter().flatten()));
             lines
                 .iter()

@@ -12,7 +12,7 @@ use tokio::time::{sleep, Instant};
 use tonic::Status;
 
 use super::service::{refused, AdminService, REQUEST_TIMEOUT};
-use crate::health::problems::{only_copy, uncompared_copy};
+use crate::health::only_copy;
 use crate::membership::{self, Objection, Rows};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -27,7 +27,11 @@ impl AdminService {
         let member = rows.members.get(&node);
         let origin = self.server.directory.peers.identity().origin();
         let is_ours = origin.agrees(&Origin::parse(&request.origin));
-        if is_ours && rows.members.contains_key(&request.removed_with_writes) {
+        // The status reports a member by itself, but not an earlier node with the same id.
+        let has_other_directory =
+            |it: &state::Member| !it.incarnation.is_empty() && it.incarnation != request.incarnation;
+        let is_outsider = !rows.nodes.contains(&node) || member.is_some_and(has_other_directory);
+        if request.removed_with_writes != 0 && is_ours && is_outsider && !rows.nodes.is_empty() {
             let stored = self.server.alarm_for_removed(request.removed_with_writes).await;
             stored.map_err(|error| Status::unavailable(error.to_string()))?;
         }
@@ -40,7 +44,7 @@ impl AdminService {
         if self.server.directory.peers.node(node).is_some() {
             self.server.links.note_start(node, request.started);
         }
-        self.server.note_uptime_from(&request.origin, node, request.uptime.as_ref());
+        self.server.note_uptime_from(&request.origin, node, request.started, request.uptime.as_ref());
         let cluster = self.server.directory.cluster();
         let asked = BTreeSet::from_iter(request.hashes_of);
         let splits = Vec::from_iter(rows.splits.iter().filter(|split| asked.contains(&split.parent)).cloned());
@@ -97,8 +101,12 @@ impl AdminService {
             web_address: request.web_address,
             location: request.location,
         };
+        let is_new = self.server.directory.peers.node(request.node_id).is_none();
         self.commit(Kind::JoinNode(JoinNode { node: Some(node), incarnation: request.incarnation })).await?;
         self.server.directory.update_peers();
+        if is_new {
+            self.server.uptimes.note_joined(request.node_id);
+        }
         let nodes = self.server.directory.peers.nodes().into_iter();
         let nodes = nodes.map(|node| admin::JoinedNode { node_id: node.node_id, peer_address: node.peer_address });
         let origin = self.server.directory.peers.identity().origin().to_string();
@@ -228,17 +236,26 @@ impl AdminService {
             if !ignore_goal {
                 membership::goal_without(rows, status, node_id)?;
             }
-            let warning = node.and_then(|node| only_copy(status, node).or_else(|| uncompared_copy(status, node)));
+            let warning = node.and_then(|node| only_copy::warning(status, node));
             if let Some(warning) = warning.as_ref().filter(|_| !force) {
                 let remedy = if node.is_some_and(|node| node.up) { "Try again" } else { "Start the node if you can" };
                 return Err(Objection::WhileDown(format!("{warning}. {remedy}, or give such writes up with --force")));
             }
-            let notes = warning.into_iter().chain([note]).filter(|note| !note.is_empty());
-            Ok(Vec::from_iter(notes).join("; "))
+            Ok((warning, note))
         };
-        let note = self.checked(check).await?;
+        let (warning, note) = self.checked(check).await?;
+        // A pod that has lost its volume asks by itself. Waiting would not bring the writes back, but an operator has to learn of them.
+        let is_data_lost = ignore_goal;
+        if is_data_lost && warning.is_some() {
+            self.server.alarm_for_removed(node_id).await.map_err(|error| Status::unavailable(error.to_string()))?;
+        }
         self.commit(Kind::RemoveNode(RemoveNode { node_id, replaced_by: replaced_by.unwrap_or_default() })).await?;
-        Ok(admin::ChangeResponse { note })
+        if force && (warning.is_some() || !is_data_lost) {
+            self.server.uptimes.give_up(node_id);
+            self.server.note_checked_removal(node_id);
+        }
+        let notes = warning.into_iter().chain([note]).filter(|note| !note.is_empty());
+        Ok(admin::ChangeResponse { note: Vec::from_iter(notes).join("; ") })
     }
 
     /// Waits until `done` returns true. On timeout the response is still a success, and carries `later` as a note for

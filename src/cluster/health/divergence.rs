@@ -11,13 +11,24 @@ use std::collections::{BTreeMap, BTreeSet};
 use everstep_base::quorum::has_quorum;
 use everstep_base::simulation::{self, Safeguard};
 use everstep_raft::applied_hash;
-use proto::everstep::admin::v1::{NodeStatus, ReplicaStatus};
+use futures::future::join_all;
+use proto::everstep::admin::v1::{GreetRequest, NodeStatus, ReplicaStatus};
 
 use super::problems::shard_name;
-use crate::membership::list;
-use crate::Server;
+use crate::membership::{greet_with, list};
+use crate::{Server, SYSTEM_SHARD};
 
 impl Server {
+    /// Tells the nodes whose system shard differs that this one may have the only copy. If they have gone back to a time before it
+    /// joined, they would not miss it.
+    pub(super) async fn alarm_if_forgotten(&self, own: &NodeStatus, others: &[NodeStatus]) {
+        let Some(system) = own.replicas.iter().find(|replica| replica.shard == SYSTEM_SHARD) else { return };
+        let differing = differing_from(system, &replicas_of(SYSTEM_SHARD, others.iter()));
+        let alarm = || GreetRequest { removed_with_writes: own.node_id, ..Default::default() };
+        let nodes = differing.into_iter().filter_map(|node| self.directory.peers.node(node));
+        join_all(nodes.map(async |node| greet_with(&node.peer_address, self, alarm()).await)).await;
+    }
+
     /// Returns a difference that no majority decides. A voter that lags or has missed this round may still do so.
     pub(super) fn end_if_diverged(&self, own: &NodeStatus, others: &[NodeStatus]) -> Option<String> {
         let mut undecided = None;

@@ -4,6 +4,7 @@
 //!   monitor, every 2 s ─► links: asks each node for its status, and finds relays around broken links
 //!                      ─► divergence: compares what the replicas have applied
 //!                      ─► rollback: notices a disk that is older than what its node has reported
+//!                      ─► suspects, only_copy: find the nodes that may have writes which such a disk has forgotten
 //!                      ─► alarms: lasting problems, for the log, metrics and the gRPC health service
 //!   fitness, every second ─► a node that cannot do its work gives up its shards
 //!   replaced, removed ─► alarms for entries that may have been acknowledged, and that the cluster lacks
@@ -16,6 +17,7 @@ mod fitness;
 pub(crate) mod links;
 pub(crate) mod liveness;
 mod monitor;
+pub(crate) mod only_copy;
 pub(crate) mod problems;
 pub(crate) mod removed;
 pub(crate) mod replaced;
@@ -23,6 +25,7 @@ pub(crate) mod rollback;
 pub(crate) mod round_trips;
 pub(crate) mod status;
 pub mod survival;
+mod suspects;
 
 use std::sync::Arc;
 
@@ -33,5 +36,6 @@ pub(crate) fn watch(server: &Arc<Server>) {
     server.tasks.spawn("health", monitor::run(server.clone()));
     server.tasks.spawn("new links", links::meet_new_nodes(server.clone()));
     server.tasks.spawn("replaced entries", replaced::run(server.clone()));
+    server.tasks.spawn("removals", removed::watch_removals(server.clone()));
     server.tasks.spawn("fitness", fitness::run(server.clone()));
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use everstep_base::periodic;
 use proto::everstep::admin::v1::{ClusterStatusResponse, NodeStatus};
-use tokio::time::sleep_until;
+use tokio::time::{sleep_until, Instant};
 
 use super::alarms::Alarm;
 use super::liveness::{is_silent, is_up};
@@ -24,8 +24,10 @@ pub(super) async fn run(server: Arc<Server>) {
     loop {
         sleep_until(next).await;
         next = periodic::next(CHECK_INTERVAL);
+        let asked = Instant::now();
         let others = links::check_all(&server).await;
         let own = server.node_status();
+        server.alarm_if_forgotten(&own, &others).await;
         match server.end_if_diverged(&own, &others) {
             Some(why) if undecided_rounds >= UNDECIDED_ROUNDS_MAX => return server.tasks.fail(why),
             Some(_) => undecided_rounds += 1,
@@ -40,6 +42,7 @@ pub(super) async fn run(server: Arc<Server>) {
         report_node(&server, &own);
         let knows_rollback = !own.rolled_back.is_empty();
         let status = server.merge(others.into_iter().chain([own]).collect(), 0);
+        server.confirm_logs(&status, asked);
         if knows_rollback && crate::problems(&status).is_empty() {
             server.uptimes.rolled_back.lock().clear();
         }

@@ -1,6 +1,5 @@
 //! Summarizes a cluster's status for operators: the state of each node in a word, and a list of problems.
 
-use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -12,8 +11,8 @@ use statemachine::quarantine::describe;
 use statemachine::state::MemberState;
 
 use super::status::backup_of;
-use super::{divergence, liveness, round_trips, survival};
-use crate::{failover, lack_of_room, member_state, ReadOnly, SYSTEM_SHARD};
+use super::{divergence, liveness, only_copy, round_trips, survival};
+use crate::{failover, lack_of_room, member_state, wait_for_successor, ReadOnly};
 
 /// Minimum number of voters with which a shard survives the loss of one voter.
 pub const VOTERS_MIN: usize = 3;
@@ -82,7 +81,7 @@ pub fn problems(status: &ClusterStatusResponse) -> Vec<String> {
         }));
         problems.extend(node.replicas.iter().filter_map(|replica| failed_entry(id, replica)));
     }
-    problems.extend(status.nodes.iter().filter_map(|node| only_copy(status, node)));
+    problems.extend(status.nodes.iter().filter(|node| !node.up).filter_map(|node| only_copy::warning(status, node)));
     problems.extend(long_round_trips(status));
     problems.extend(status.nodes.iter().filter(|node| node.up && !liveness::votes_in_time(node)).map(slow_syncs));
     problems.extend(broken_links(status));
@@ -119,6 +118,9 @@ pub fn problems(status: &ClusterStatusResponse) -> Vec<String> {
             .flatten(),
     );
     problems.extend(status.nodes.iter().flat_map(|node| threats_to_writes(node, status.nodes.len())));
+    if status.shards.first().is_some_and(|system| system.leader != 0) {
+        problems.extend(only_copy::wait_for_only_copy(status).into_iter().chain(wait_for_successor(status)));
+    }
     problems.extend(removed_with_writes(status).into_iter().map(|node| {
         format!(
             "the removed node {node} may have the only copy of acknowledged writes: keep its data directory, see \
@@ -142,48 +144,6 @@ fn lacking_redundancy(status: &ClusterStatusResponse) -> Vec<String> {
         [_, _] => vec!["the cluster has two nodes, and needs both: add a third".into()],
         _ => status.shards.iter().filter_map(|shard| weak_shard(status, shard)).collect(),
     }
-}
-
-/// Warns of a node that is down, if another one may have forgotten what the two had acknowledged.
-pub(crate) fn only_copy(status: &ClusterStatusResponse, node: &NodeStatus) -> Option<String> {
-    let down = (!node.up).then_some(node.node_id)?;
-    let cause = match status.nodes.iter().flat_map(|node| &node.rolled_back).find(|old| **old != down) {
-        Some(old) => format!("node {old} was started from an older image of its disk, so"),
-        None => format!("if the disk of node {} was set back,", restarted_without(status, down)?),
-    };
-    Some(format!(
-        "{cause} node {down} may have the only copy of some writes: keep its data directory, and see \
-         docs/repair.md#a-node-has-diverged"
-    ))
-}
-
-/// Returns a node that has started with an unchecked disk since the logs of `down` were confirmed. However long ago that was, the
-/// two may have run unseen by the others.
-fn restarted_without(status: &ClusterStatusResponse, down: u64) -> Option<u64> {
-    let uptimes = || status.nodes.iter().flat_map(|node| &node.uptime);
-    let witnessed = uptimes().filter_map(|it| it.seen.get(&down).zip(it.seen_confirmed.get(&down)));
-    let (_, &confirmed) = witnessed.max_by_key(|&(seen, confirmed)| (seen, Reverse(confirmed)))?;
-    let mut starts = uptimes().flat_map(|uptime| &uptime.unchecked_starts).filter(|start| start.node_id != down);
-    Some(starts.find(|start| start.until > confirmed)?.node_id)
-}
-
-/// Warns of a node that is up, but has not compared a replica with its leader's since another node started with an unchecked disk.
-pub(crate) fn uncompared_copy(status: &ClusterStatusResponse, node: &NodeStatus) -> Option<String> {
-    let (id, stopped) = (node.node_id, node.uptime.as_ref().filter(|_| node.up)?.downtimes.first()?.from);
-    let mut starts = status.nodes.iter().flat_map(|node| &node.uptime).flat_map(|uptime| &uptime.unchecked_starts);
-    let other = starts.find(|start| start.node_id != id && start.until > stopped)?.node_id;
-    let is_uncompared = |shard: &&ShardStatus| match node.replicas.iter().find(|replica| replica.shard == shard.shard) {
-        Some(replica) => {
-            replica.hashes.first().is_some_and(|applied| applied.term < shard.term)
-                || divergence::problem(shard.shard, &status.nodes).is_some()
-        }
-        // The node is still opening its replicas.
-        None => shard.voters.contains(&id) || (shard.shard == SYSTEM_SHARD && stopped > 0),
-    };
-    let shard = shard_name(status.shards.iter().find(is_uncompared)?.shard);
-    Some(format!(
-        "node {id} has not caught up with {shard} yet, and may have the only copy of some writes if the disk of node {other} was set back"
-    ))
 }
 
 /// Returns the removed nodes that have reported writes which the cluster may lack.
@@ -327,11 +287,8 @@ pub(crate) fn shard_name(shard: u32) -> String {
 
 #[cfg(test)]
 mod tests {
-    use proto::everstep::admin::v1::{
-        AppliedHash, Downtime, FollowerStatus, RoundTrip, ShardReplica, UncheckedStart, Uptime,
-    };
+    use proto::everstep::admin::v1::{FollowerStatus, RoundTrip, ShardReplica};
     use statemachine::standby::Stage;
-    use statemachine::time::MINUTE;
 
     use super::*;
 
@@ -412,40 +369,6 @@ mod tests {
             (status.nodes[0].names_no_member, status.nodes[0].peer_address) = (true, address.into());
             assert_eq!(problems(&status).len(), expected, "{nodes} nodes, {address}");
         }
-    }
-
-    #[test]
-    fn a_node_may_have_the_only_copy_until_its_logs_are_confirmed() {
-        let is_warned_of = |(confirmed, seen): (i64, i64)| {
-            let mut status = healthy(3);
-            status.nodes[2].up = false;
-            status.nodes[0].uptime = Some(Uptime {
-                seen: [(3, seen * MINUTE)].into(),
-                seen_confirmed: [(3, confirmed * MINUTE)].into(),
-                unchecked_starts: vec![UncheckedStart { node_id: 2, from: 10 * MINUTE, until: 15 * MINUTE }],
-                ..Default::default()
-            });
-            only_copy(&status, &status.nodes[2]).is_some()
-        };
-        assert_eq!([(5, 5), (10, 10), (10, 20), (0, 90), (20, 20)].map(is_warned_of), [true, true, true, true, false]);
-    }
-
-    #[test]
-    fn a_node_that_has_just_returned_may_have_the_only_copy_until_it_follows_its_leader() {
-        let is_warned_of = |(stopped, applied_term): (i64, Option<u64>)| {
-            let mut status = healthy(3);
-            status.shards[0].term = 5;
-            let applied = applied_term.map(|term| vec![AppliedHash { term, ..Default::default() }]);
-            status.nodes[2].replicas.extend(applied.map(|hashes| ReplicaStatus { hashes, ..Default::default() }));
-            status.nodes[2].uptime = Some(Uptime {
-                downtimes: vec![Downtime { from: stopped * MINUTE, until: 30 * MINUTE }],
-                unchecked_starts: vec![UncheckedStart { node_id: 2, from: 10 * MINUTE, until: 15 * MINUTE }],
-                ..Default::default()
-            });
-            uncompared_copy(&status, &status.nodes[2]).is_some()
-        };
-        let cases = [(10, None), (10, Some(4)), (10, Some(5)), (20, None), (20, Some(4))];
-        assert_eq!(cases.map(is_warned_of), [true, true, false, false, false]);
     }
 
     #[test]

@@ -1,52 +1,98 @@
-//! Raises an alarm when a removed node reports writes that the cluster may lack (`lifecycle::refuse_only_copy`).
+//! Raises an alarm if a node that is no member any more may have writes that the cluster lacks. No status asks such a node.
 //!
-//! That node then stops, and no status asks it. So each member that it has told stores the alarm, until an operator ends it.
+//! The members count how often each alarm was raised or ended, so an odd count is an alarm. They store the counts with their uptimes
+//! and pass them on, so that an alarm outlasts all of them.
 
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::sync::Arc;
 
 use everstep_storage::identity::Note;
 use everstep_storage::StoreError;
-use parking_lot::Mutex;
+use proto::everstep::admin::v1::{NodeStatus, Uptime};
+use statemachine::state::MemberState;
 
+use super::{only_copy, rollback};
 use crate::Server;
 
-pub(crate) struct RemovedWithWrites {
-    nodes: Mutex<BTreeSet<u64>>,
-    writing: tokio::sync::Mutex<()>,
+/// The count for a node that has left without a check, as version 0.3.0 allows.
+const UNCHECKED: u64 = 1;
+/// The count for a node whose removal was checked or forced. All other alarms come after it.
+const CHECKED: u64 = 2;
+
+/// Returns the nodes for which an alarm is raised.
+pub(super) fn alarms(uptime: &Uptime) -> Vec<u64> {
+    let mut nodes =
+        Vec::from_iter(uptime.alarm_counts.iter().filter(|(_, count)| *count % 2 == 1).map(|(node, _)| *node));
+    nodes.sort_unstable();
+    nodes
 }
 
-impl RemovedWithWrites {
-    pub(crate) fn load(directory: &Path) -> Result<Self, StoreError> {
-        let text = Note::RemovedWithWrites.read(directory)?.unwrap_or_default();
-        let nodes = text.split_whitespace().filter_map(|node| node.parse().ok());
-        Ok(Self { nodes: Mutex::new(nodes.collect()), writing: tokio::sync::Mutex::default() })
+/// Records in a stopped node's data directory that a recovery has given up these nodes.
+pub(crate) fn note_lost(directory: &Path, nodes: &[u64]) -> Result<(), StoreError> {
+    let mut uptime = rollback::stored(directory)?;
+    for node in nodes {
+        let count = uptime.alarm_counts.entry(*node).or_default();
+        *count = CHECKED.max(*count);
     }
+    Note::Uptime.write(directory, &rollback::encode(&uptime))
+}
 
-    pub(crate) fn nodes(&self) -> Vec<u64> {
-        self.nodes.lock().iter().copied().collect()
+/// Raises the alarm if a node that may have the only copy has left without a check. Runs until dropped.
+pub(super) async fn watch_removals(server: Arc<Server>) {
+    let (this_node, mut changed) = (server.directory.this_node(), server.directory.row_versions.watch_cluster());
+    let mut members = BTreeSet::from_iter(server.uptimes.own().seen.into_keys().chain([this_node]));
+    while changed.changed().await.is_ok() {
+        let rows = server.directory.rows();
+        // A new node applies the removals of the past.
+        if !rows.nodes.contains(&this_node) {
+            continue;
+        }
+        for node_id in std::mem::replace(&mut members, rows.nodes.clone()) {
+            // A node that runs compares its logs when it stops.
+            if rows.state(node_id) != MemberState::Removed || server.links.latest(node_id).is_some_and(|its| its.up) {
+                continue;
+            }
+            // The answers bring the other members' counts too.
+            let status = server.status().await;
+            if only_copy::warning(&status, &NodeStatus { node_id, ..Default::default() }).is_some() {
+                server.raise_alarm_count(node_id, |_| UNCHECKED);
+            }
+        }
     }
 }
 
 impl Server {
+    pub(crate) fn note_checked_removal(&self, node: u64) {
+        self.raise_alarm_count(node, |_| CHECKED);
+    }
+
     pub(crate) async fn alarm_for_removed(&self, node: u64) -> Result<(), StoreError> {
-        if self.removed_with_writes.nodes.lock().insert(node) {
-            tracing::error!(
-                node,
-                "a removed node may have the only copy of acknowledged writes: see docs/repair.md#a-removed-node-has-returned"
-            );
-        }
-        self.store_removed().await
+        self.raise_alarm_count(node, |count| count.max(CHECKED) | 1);
+        self.store_uptime().await
     }
 
     pub(crate) async fn disarm_for_removed(&self, nodes: &[u64]) -> Result<(), StoreError> {
-        self.removed_with_writes.nodes.lock().retain(|node| !nodes.contains(node));
-        self.store_removed().await
+        nodes.iter().for_each(|node| self.raise_alarm_count(*node, |count| count.saturating_add(count % 2)));
+        self.store_uptime().await
     }
 
-    async fn store_removed(&self) -> Result<(), StoreError> {
-        let _writing = self.removed_with_writes.writing.lock().await;
-        let nodes = Vec::from_iter(self.removed_with_writes.nodes().iter().map(u64::to_string));
-        self.write_note(Note::RemovedWithWrites, nodes.join(" ")).await
+    /// Changes the count of a node's alarm, unless that would lower it.
+    pub(super) fn raise_alarm_count(&self, node: u64, change: impl FnOnce(u64) -> u64) {
+        self.uptimes.change(|own| {
+            let before = own.alarm_counts.get(&node).copied().unwrap_or_default();
+            let count = change(before);
+            if count <= before {
+                return false;
+            }
+            own.alarm_counts.insert(node, count);
+            if count % 2 == 1 {
+                tracing::error!(
+                    node,
+                    "a removed node may have the only copy of acknowledged writes: see docs/repair.md#a-removed-node-has-returned"
+                );
+            }
+            true
+        });
     }
 }

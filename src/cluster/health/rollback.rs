@@ -1,35 +1,37 @@
 //! Notices a node that was started from an older image of its disk.
 //!
-//! Every few seconds a node writes a timestamp to its disk, with the latest ones that the other nodes have reported. At a
+//! Every few seconds a node writes a timestamp to its disk, with the latest ones that it knows of the other nodes. At a
 //! start it records the downtime since its last timestamp. If another node knows a timestamp within that downtime, the disk
 //! was rolled back. Only timestamps of one node are compared, and they never decrease, so a wrong clock raises no false
 //! alarm. Nodes store the rollbacks that they know, and pass them on.
 //!
-//! An image of the last seconds lacks no timestamp. So nodes also pass on the starts at which a node could not rule one out.
-//! Such a start lowers each `confirmed` time that was set without knowing of it, because the two come from different clocks.
+//! An image of the last seconds lacks no timestamp. So nodes also pass on the starts at which a node could not rule one out, and
+//! what follows from them (`suspects`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use everstep_base::periodic;
-use everstep_base::quorum::has_quorum;
-use everstep_raft::{answer_timeout, Group, Origin};
+use everstep_base::{blocking, periodic};
+use everstep_raft::{Groups, Origin};
 use everstep_storage::identity::Note;
-use everstep_storage::{LogStore, StoreError};
+use everstep_storage::StoreError;
 use parking_lot::Mutex;
 use proto::everstep::admin::v1::{Downtime, UncheckedStart, Uptime};
 use proto::Message;
+use statemachine::state::MemberState;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::replaced::may_have_forgotten;
-use crate::{NodeMetadata, Server};
+use super::suspects::{
+    add_starts, has_just_joined, learn_from, note_seen, note_suspect, starts_after_unknown_runs, unknown_start,
+};
+use crate::{NodeMetadata, Server, SYSTEM_SHARD};
 
 const WRITE_INTERVAL: Duration = Duration::from_secs(4);
 const DOWNTIMES_MAX: usize = 32;
-const UNCHECKED_STARTS_MAX: usize = 64;
 
 pub(crate) struct Uptimes {
     own: Mutex<Uptime>,
@@ -39,15 +41,20 @@ pub(crate) struct Uptimes {
     /// When this node has started, or has last learned of an unchecked start.
     doubted: Mutex<Instant>,
     has_news: Notify,
+    writing: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Uptimes {
-    pub(crate) fn load(metadata: &NodeMetadata, log: &LogStore) -> Result<Self, StoreError> {
+    pub(crate) fn load(metadata: &NodeMetadata, groups: &Groups) -> Result<Self, StoreError> {
         let mut own = restarted(stored(&metadata.data_dir)?, metadata.started);
-        if let [Downtime { from, until }, previous, ..] = own.downtimes[..] {
-            if !log.is_as_left_by(previous.until)? {
-                add_starts(&mut own, &[UncheckedStart { node_id: metadata.node.node_id, from, until }]);
-            }
+        let is_checked = match own.downtimes.get(1) {
+            Some(previous) => groups.log_store().is_as_left_by(previous.until)?,
+            // Versions before 0.4.0 have left nothing to check their data against.
+            None => !groups.has_data(SYSTEM_SHARD),
+        };
+        if !is_checked {
+            let (node_id, Downtime { from, until }) = (metadata.node.node_id, own.downtimes[0]);
+            add_starts(node_id, &mut own, &[UncheckedStart { node_id, from, until }]);
         }
         Ok(Self {
             own: Mutex::new(own),
@@ -55,11 +62,47 @@ impl Uptimes {
             rolled_back: Mutex::default(),
             doubted: Mutex::new(Instant::now()),
             has_news: Notify::new(),
+            writing: Arc::default(),
         })
     }
 
     pub(crate) fn own(&self) -> Uptime {
         self.own.lock().clone()
+    }
+
+    /// Changes the record, and has it written soon if `change` returns true.
+    pub(super) fn change(&self, change: impl FnOnce(&mut Uptime) -> bool) {
+        if change(&mut self.own.lock()) {
+            self.has_news.notify_one();
+        }
+    }
+
+    /// Records that a new member has nothing to do with the unchecked starts so far.
+    pub(crate) fn note_joined(&self, node: u64) {
+        note_seen(&mut self.own.lock(), node, 0, 0);
+    }
+
+    pub(super) fn has_suspect(&self) -> bool {
+        self.own.lock().suspect != 0
+    }
+
+    pub(super) fn keep_a_suspect(&self, this_node: u64) {
+        let own = &mut *self.own.lock();
+        note_suspect(&mut own.suspect, unknown_start(this_node, &own.unchecked_starts, &[]));
+    }
+
+    /// `is_old` gets the time at which this node has started, or has last learned of an unchecked start.
+    pub(super) fn clear_suspect_if(&self, is_old: impl FnOnce(Instant) -> bool) {
+        let mut own = self.own.lock();
+        if is_old(*self.doubted.lock()) {
+            own.suspect = 0;
+            self.has_news.notify_one();
+        }
+    }
+
+    /// Lets the removal of a node end although it may have the only copy of some writes.
+    pub(crate) fn give_up(&self, node: u64) {
+        self.change(|own| std::mem::replace(&mut own.given_up, node) != node);
     }
 }
 
@@ -68,43 +111,14 @@ pub(crate) fn stored(directory: &Path) -> Result<Uptime, StoreError> {
     Ok(Uptime::decode(bytes::Bytes::from(bytes)).unwrap_or_default())
 }
 
+pub(super) fn encode(uptime: &Uptime) -> String {
+    hex::encode(uptime.encode_to_vec())
+}
+
 fn restarted(mut uptime: Uptime, now: i64) -> Uptime {
-    if uptime.downtimes.is_empty() {
-        uptime.confirmed = now;
-    }
     uptime.downtimes.insert(0, Downtime { from: uptime.written, until: now.max(uptime.written) });
     uptime.downtimes.truncate(DOWNTIMES_MAX);
     uptime
-}
-
-/// Returns whether any of the starts is new.
-fn add_starts(uptime: &mut Uptime, starts: &[UncheckedStart]) -> bool {
-    let (before, all) = (uptime.unchecked_starts.clone(), &mut uptime.unchecked_starts);
-    all.extend(starts);
-    all.sort_by_key(|start| std::cmp::Reverse((start.until, start.from, start.node_id)));
-    all.dedup();
-    all.truncate(UNCHECKED_STARTS_MAX);
-    let limit = before_unknown(all, &before);
-    // A node that has just joined has nothing to do with them.
-    if uptime.downtimes.len() > 1 || !uptime.seen.is_empty() {
-        uptime.confirmed = uptime.confirmed.min(limit);
-    }
-    uptime.seen_confirmed.values_mut().for_each(|confirmed| *confirmed = limit.min(*confirmed));
-    limit < i64::MAX
-}
-
-/// Returns a time before all of the `starts` that are not `known`.
-fn before_unknown(starts: &[UncheckedStart], known: &[UncheckedStart]) -> i64 {
-    let unknown = starts.iter().filter(|start| !known.contains(start));
-    unknown.map(|start| start.until.saturating_sub(1)).min().unwrap_or(i64::MAX)
-}
-
-/// Returns whether a replica follows a leader, or leads a majority that has its entries.
-fn is_shared(group: &Group, this_node: u64) -> bool {
-    let status = group.status();
-    let current = status.followers.iter().filter(|follower| !follower.is_late).map(|follower| follower.node);
-    let has_majority = has_quorum(&status.voters.iter().copied().collect(), &current.chain([this_node]).collect());
-    group.has_leader() && (!group.is_leader() || has_majority)
 }
 
 /// Returns the downtime of a node during which the witness has seen it write.
@@ -129,22 +143,31 @@ pub(crate) fn casts_doubt(own: &Uptime, node: u64, its: &Uptime) -> bool {
 
 impl Server {
     /// Compares what a node says in a handshake, which may come from any cluster.
-    pub(crate) fn note_uptime_from(&self, origin: &str, node: u64, uptime: Option<&Uptime>) {
+    pub(crate) fn note_uptime_from(&self, origin: &str, node: u64, started: i64, uptime: Option<&Uptime>) {
         if self.directory.peers.identity().origin().agrees(&Origin::parse(origin)) {
-            self.note_uptime(node, uptime);
+            self.note_uptime(node, started, uptime);
         }
     }
 
-    pub(super) fn note_uptime(&self, node: u64, uptime: Option<&Uptime>) {
-        let (this_node, peers, own) = (self.directory.this_node(), &self.directory.peers, self.uptimes.own());
-        let Some(uptime) =
-            uptime.filter(|uptime| uptime.written > 0 && node != this_node && peers.node(node).is_some())
-        else {
+    pub(super) fn note_uptime(&self, node: u64, started: i64, uptime: Option<&Uptime>) {
+        let (this_node, own) = (self.directory.this_node(), self.uptimes.own());
+        if node == this_node || self.directory.peers.node(node).is_none() {
             return;
-        };
-        if add_starts(&mut self.uptimes.own.lock(), &uptime.unchecked_starts) {
-            *self.uptimes.doubted.lock() = Instant::now();
         }
+        // Versions before 0.4.0 check no start.
+        if uptime.is_none() && started > 0 {
+            self.note_starts(
+                &mut self.uptimes.own.lock(),
+                &[UncheckedStart { node_id: node, from: 0, until: started }],
+            );
+        }
+        let Some(uptime) = uptime.filter(|uptime| uptime.written > 0) else { return };
+        self.note_starts(&mut self.uptimes.own.lock(), &uptime.unchecked_starts);
+        self.note_starts(&mut self.uptimes.own.lock(), &starts_after_unknown_runs(node, uptime, &own.unchecked_starts));
+        if uptime.given_up != 0 && self.directory.rows().state(uptime.given_up) == MemberState::Leaving {
+            self.uptimes.give_up(uptime.given_up);
+        }
+        uptime.alarm_counts.iter().for_each(|(node, count)| self.raise_alarm_count(*node, |_| *count));
         uptime.rollbacks.iter().for_each(|(node, start)| self.note_rollback(*node, *start));
         // This node's clock may have gone back with its disk.
         if let Some(&seen) = uptime.seen.get(&this_node).filter(|seen| **seen > own.written && own.written > 0) {
@@ -155,7 +178,15 @@ impl Server {
             self.check_rollback(node, uptime, known);
             self.check_rollback(other, known, uptime);
         }
-        if others.insert(node, uptime.clone()).is_none_or(|before| before.downtimes != uptime.downtimes) {
+        let has_changed = |before: Uptime| before.downtimes != uptime.downtimes || before.suspect != uptime.suspect;
+        if others.insert(node, uptime.clone()).is_none_or(has_changed) {
+            self.uptimes.has_news.notify_one();
+        }
+    }
+
+    fn note_starts(&self, own: &mut Uptime, starts: &[UncheckedStart]) {
+        if add_starts(self.directory.this_node(), own, starts) {
+            *self.uptimes.doubted.lock() = Instant::now();
             self.uptimes.has_news.notify_one();
         }
     }
@@ -170,8 +201,11 @@ impl Server {
             return;
         }
         own.rollbacks.insert(node, start);
-        // A node that has just joined has nothing to do with it.
-        if own.downtimes.len() > 1 || !own.seen.is_empty() {
+        // A machine that resumes with its memory makes no start, and a start on an empty image counts as checked.
+        if !own.unchecked_starts.iter().any(|known| (known.node_id, known.until) == (node, start)) {
+            self.note_starts(&mut own, &[UncheckedStart { node_id: node, from: start, until: start }]);
+        }
+        if !has_just_joined(self.directory.this_node(), &own) {
             own.doubts_log = true;
             self.groups.keep_unconfirmed_entries();
             self.uptimes.has_news.notify_one();
@@ -184,42 +218,38 @@ impl Server {
         }
     }
 
-    /// Returns whether other nodes have shown since the last unchecked start that they have what this one has committed.
-    fn are_logs_shared(&self) -> bool {
-        // A replica notices the loss of its leader or quorum only after a while.
-        self.uptimes.doubted.lock().elapsed() > answer_timeout(self.groups.config())
-            && self.groups.groups().iter().all(|group| is_shared(group, self.directory.this_node()))
-    }
-
-    /// Writes a new timestamp. The other nodes learn of it only once it is on disk.
-    pub(crate) async fn write_uptime(&self) {
-        let is_confirmed = self.directory.cluster().is_some()
+    /// Returns whether this node knows the fate of the entries with which its logs ended at its start.
+    pub(super) fn are_log_ends_known(&self) -> bool {
+        self.directory.cluster().is_some()
             && self.shards().all(|shard| {
                 self.groups
                     .group(shard)
                     .map_or_else(|| !self.groups.has_data(shard), |group| group.unconfirmed().is_none())
-            });
-        let is_member = |node: &u64| !is_confirmed || self.directory.peers.node(*node).is_some();
+            })
+    }
+
+    pub(crate) async fn write_uptime(&self) {
+        self.store_uptime().await.unwrap_or_else(|error| tracing::debug!(%error, "cannot record that this node runs"));
+    }
+
+    /// Writes a new timestamp. The other nodes learn of it only once it is on disk.
+    pub(super) async fn store_uptime(&self) -> Result<(), StoreError> {
+        let writing = self.uptimes.writing.clone().lock_owned().await;
+        let (this_node, is_confirmed) = (self.directory.this_node(), self.are_log_ends_known());
+        let is_other_member =
+            |node: &u64| *node != this_node && (!is_confirmed || self.directory.peers.node(*node).is_some());
         let mut next = {
             let (mut others, mut own) = (self.uptimes.others.lock(), self.uptimes.own.lock());
-            others.retain(|node, _| is_member(node));
-            own.seen.retain(|node, _| is_member(node));
-            own.seen.extend(others.iter().map(|(node, uptime)| (*node, uptime.written)));
-            own.seen_confirmed.retain(|node, _| is_member(node));
-            for (node, its) in others.iter() {
-                let confirmed = its.confirmed.min(before_unknown(&own.unchecked_starts, &its.unchecked_starts));
-                own.seen_confirmed.insert(*node, confirmed);
-            }
+            others.iter().for_each(|(node, its)| learn_from(&mut own, *node, its));
+            others.retain(|node, _| is_other_member(node));
+            own.seen.retain(|node, _| is_other_member(node));
+            own.seen_suspects.retain(|node, _| is_other_member(node));
             own.doubts_log &= !is_confirmed;
             own.clone()
         };
         let started = next.downtimes.first().map_or(0, |down| down.until);
-        next.written = crate::now().max(next.written).max(started) + 1;
-        if self.entries_in_doubt() > 0 {
-            next.confirmed = 0;
-        } else if is_confirmed && self.are_logs_shared() {
-            next.confirmed = next.written;
-        }
+        let rolled_back = next.rollbacks.get(&this_node).copied().unwrap_or_default();
+        next.written = crate::now().max(next.written).max(started).max(rolled_back) + 1;
         let record_syncs = || {
             if !self.metadata.names_no_member || !next.seen.is_empty() {
                 let recorded = self.groups.log_store().record_syncs(started);
@@ -231,15 +261,12 @@ impl Server {
         if next.downtimes.len() == 1 {
             record_syncs();
         }
-        match self.write_note(Note::Uptime, hex::encode(next.encode_to_vec())).await {
-            Ok(()) => {
-                let mut own = self.uptimes.own.lock();
-                let limit = before_unknown(&own.unchecked_starts, &next.unchecked_starts);
-                (own.written, own.confirmed) = (next.written, next.confirmed.min(limit));
-            }
-            Err(error) => tracing::debug!(%error, "cannot record that this node runs"),
-        }
+        // The write keeps the lock, because it goes on if the caller is cancelled.
+        let (directory, text) = (self.metadata.data_dir.clone(), encode(&next));
+        let write = blocking::spawn(move || (Note::Uptime.write(&directory, &text), writing));
+        let (written, _writing) = write.await.map_err(|error| StoreError::io("data directory", error))?;
         record_syncs();
+        written.map(|()| self.uptimes.own.lock().written = next.written)
     }
 }
 
@@ -250,7 +277,7 @@ pub(crate) async fn record_uptime(server: Arc<Server>) {
             () = periodic::wait(WRITE_INTERVAL) => {}
             () = server.uptimes.has_news.notified() => {}
         }
-        if server.directory.peers.nodes().len() > 1 && server.groups.has_data(crate::SYSTEM_SHARD) {
+        if server.directory.peers.nodes().len() > 1 && server.groups.has_data(SYSTEM_SHARD) {
             server.write_uptime().await;
         }
     }
@@ -270,16 +297,5 @@ mod tests {
         assert_eq!([9, 10, 11, 51].map(|seen| is_rolled_back(&first, seen)), [false, false, true, false]);
         let with_a_late_clock = restarted(Uptime { written: 60, ..first }, 5);
         assert_eq!([11, 55, 60, 61].map(|seen| is_rolled_back(&with_a_late_clock, seen)), [true, false, false, false]);
-    }
-
-    #[test]
-    fn a_start_by_a_slow_clock_comes_after_all_confirmations_that_did_not_know_it() {
-        let (seen, seen_confirmed) = ([(3, 100)].into(), [(3, 100)].into());
-        let mut uptime = Uptime { confirmed: 100, seen, seen_confirmed, ..Default::default() };
-        let start = [UncheckedStart { node_id: 2, from: 40, until: 50 }];
-        assert!(add_starts(&mut uptime, &start));
-        assert_eq!((uptime.confirmed, uptime.seen_confirmed[&3]), (49, 49));
-        uptime.confirmed = 110;
-        assert!(!add_starts(&mut uptime, &start) && uptime.confirmed == 110);
     }
 }

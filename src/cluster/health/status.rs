@@ -65,7 +65,7 @@ impl Server {
 
     /// Returns the status of this node and its replicas.
     pub fn node_status(&self) -> admin::NodeStatus {
-        let metadata = &self.metadata;
+        let (metadata, uptime) = (&self.metadata, self.uptimes.own());
         let round_trip = |state::Node { node_id, .. }| {
             Some(admin::RoundTrip { node_id, micros: micros(self.round_trips.to(node_id)?) })
         };
@@ -97,10 +97,10 @@ impl Server {
             location: metadata.node.location.clone(),
             standby_error: self.standby_error(),
             fencing: Some(self.fencing()),
-            uptime: Some(self.uptimes.own()),
             rolled_back: self.uptimes.rolled_back.lock().iter().copied().collect(),
             entries_in_doubt: self.entries_in_doubt(),
-            removed_with_writes: self.removed_with_writes.nodes(),
+            removed_with_writes: super::removed::alarms(&uptime),
+            uptime: Some(uptime),
             foreign_caller: self.directory.peers.identity().foreign_caller().unwrap_or_default(),
             lacks_member_file: metadata.names_no_member && self.lacks_member_file.load(Ordering::Relaxed),
             broken_links: self.broken_links(),
@@ -194,7 +194,7 @@ impl Server {
         let status = match tokio::time::timeout(self.answer_timeout(node.node_id), answer).await {
             Ok(Ok(status)) => {
                 self.round_trips.note(node.node_id, asked.elapsed());
-                self.note_uptime(node.node_id, status.uptime.as_ref());
+                self.note_uptime(node.node_id, status.started, status.uptime.as_ref());
                 for led in status.replicas.iter().filter(|replica| replica.leader == node.node_id) {
                     self.directory.leader_hints.note(led.shard, led.term, led.leader);
                 }
@@ -337,7 +337,7 @@ fn shard_status(
     // Believe only a node that calls itself the leader: followers may still name a leader that has died or lost its
     // quorum.
     let leads = |(node, replica): &(u64, &admin::ReplicaStatus)| replica.leader == *node;
-    let best = replicas.iter().max_by_key(|replica| (leads(replica), replica.1.term));
+    let best = replicas.iter().max_by_key(|replica| (leads(replica), !replica.1.voters.is_empty(), replica.1.term));
     let leader = best.filter(|replica| leads(replica)).map(|(node, _)| *node);
     let best = best.map(|(_, replica)| (*replica).clone()).unwrap_or_default();
     let (first_slot, slot_count) = slots.get(&shard).copied().unwrap_or_default();
@@ -389,6 +389,13 @@ mod tests {
         let lags: Vec<_> =
             shards[0].replicas.iter().map(|replica| (replica.node_id, replica.lag, replica.up)).collect();
         assert_eq!(lags, [(1, 20, true), (2, 0, true), (3, 100, false)]);
+    }
+
+    #[test]
+    fn a_replica_that_was_created_again_does_not_hide_the_voters() {
+        let mut nodes = [node(1, 4, 0, 80), node(5, 4, 0, 0)];
+        nodes[1].replicas[0].voters.clear();
+        assert_eq!(shards(&nodes, &BTreeMap::new(), &Rows::default())[0].voters, [1, 2, 3]);
     }
 
     #[test]

@@ -51,7 +51,9 @@ pub(super) async fn greet_and<T>(
 ) -> T {
     let answers = join_all(addresses.iter().map(|address| ask_again(address, server))).await;
     let answers: Vec<_> = answers.into_iter().flatten().collect();
-    answers.iter().for_each(|answer| server.note_uptime_from(&answer.origin, answer.node_id, answer.uptime.as_ref()));
+    answers.iter().for_each(|answer| {
+        server.note_uptime_from(&answer.origin, answer.node_id, answer.started, answer.uptime.as_ref())
+    });
     let own = ThisNode {
         node_id: server.directory.this_node(),
         cluster_id,
@@ -67,7 +69,7 @@ pub(super) async fn greet_and<T>(
 }
 
 /// Result of a greeting.
-pub(super) enum Answer {
+pub(crate) enum Answer {
     Greeting(Box<GreetResponse>),
     /// No node listens at the address.
     Nobody,
@@ -105,7 +107,7 @@ pub(super) async fn greet_address(address: &str, server: &Server) -> Answer {
 }
 
 /// Sends `request`, with this node's identity filled in.
-pub(super) async fn greet_with(address: &str, server: &Server, request: GreetRequest) -> Answer {
+pub(crate) async fn greet_with(address: &str, server: &Server, request: GreetRequest) -> Answer {
     let Ok(endpoint) = Endpoint::from_shared(format!("http://{address}")) else { return Answer::Nobody };
     let Ok(Ok(channel)) = timeout(answer_timeout(server), server.directory.peers.connector().connect(&endpoint)).await
     else {

@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proto::everstep::admin::v1::{ClusterStatusResponse, NodeStatus};
+use proto::everstep::admin::v1::{ClusterStatusResponse, NodeStatus, ShardStatus};
 use statemachine::split::layout;
+use statemachine::state::{Loss, MemberState};
 
 use super::plan::{voter_count, PlanInput};
-use super::Rows;
-use crate::{SYSTEM_SHARD, VOTERS_MIN};
+use super::{member_state, Rows};
+use crate::{survival, SYSTEM_SHARD, VOTERS_MIN};
 
 /// How many snapshots a node sends or receives at a time.
 const MOVES_PER_NODE_MAX: usize = 2;
@@ -118,6 +119,26 @@ pub fn lack_of_room(status: &ClusterStatusResponse) -> Option<String> {
     })
 }
 
+/// Says why a leaving node that is up still votes, if that may be because another node is down.
+pub fn wait_for_successor(status: &ClusterStatusResponse) -> Option<String> {
+    let leaving =
+        status.nodes.iter().find(|node| node.up && member_state(&node.member) == MemberState::Leaving)?.node_id;
+    let is_any_spare_enough = !matches!(survival::goal(status), Some(Loss::Zone | Loss::Region));
+    let has_spare = |shard: &ShardStatus| {
+        is_any_spare_enough && status.nodes.iter().any(|node| node.up && !shard.voters.contains(&node.node_id))
+    };
+    let mut waiting = status.shards.iter().filter(|shard| shard.voters.contains(&leaving) && !has_spare(shard));
+    let down = waiting.find_map(|shard| {
+        let is_awaited = |node: u64| !shard.voters.contains(&node) && (shard.settled || shard.target.contains(&node));
+        status.nodes.iter().find(|node| !node.up && is_awaited(node.node_id))
+    })?;
+    let down = down.node_id;
+    Some(format!(
+        "node {leaving} keeps the votes that only node {down} could take: start node {down}, or add another node. To go on with \
+         fewer voters, stop node {leaving}"
+    ))
+}
+
 /// Fails with the reason unless every node has room for every shard.
 pub(crate) fn room_for_all(rows: &Rows, status: &ClusterStatusResponse) -> Result<(), String> {
     let all = rows.shards().into_iter().flat_map(|shard| rows.nodes.iter().map(move |&node| (shard, node)));
@@ -148,7 +169,14 @@ pub(super) fn next_change(
         let staying = rows.placements[&shard].voters.iter().filter(|node| input.up.contains(node)).count();
         voters.len() < voter_count(input, shard, voters).min(staying)
     };
-    changes.retain(|(shard, voters)| !is_founding(*shard) && !lacks_room(*shard, voters));
+    let lacks_successor = |shard: u32, voters: &BTreeSet<u64>| {
+        let place = &rows.placements[&shard];
+        let before = if place.previous.is_empty() { &place.voters } else { &place.previous };
+        input.lacks_successor(&before.iter().copied().collect(), voters)
+    };
+    changes.retain(|(shard, voters)| {
+        !is_founding(*shard) && !lacks_room(*shard, voters) && !lacks_successor(*shard, voters)
+    });
     changes.retain(|(shard, voters)| {
         rows.is_everywhere(*shard) || input.log_holders.get(shard).is_none_or(|holders| !holders.is_disjoint(voters))
     });

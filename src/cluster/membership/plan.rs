@@ -36,6 +36,8 @@ pub(super) struct PlanInput {
     pub(super) disks: Disks,
     /// For each shard, the nodes of which one has to stay until the backup has copied its log.
     pub(super) log_holders: super::log_holders::Holders,
+    /// The leaving node has to stay, because it may have the only copy of some writes.
+    pub(super) keeps_leaving_node: bool,
     /// No vote moves merely to even out the load.
     pub(super) defers_balance: bool,
 }
@@ -81,6 +83,21 @@ impl PlanInput {
         let known: usize =
             self.locations.counts(self.survival.goal(), nodes).iter().map(|&has| has.min(count / 2)).sum();
         known + if self.is_about_locations() { 0 } else { self.locations.unknown(nodes) } >= count
+    }
+
+    /// Returns whether a change takes the vote of a leaving node that is up, and weakens the shard because other nodes are down.
+    pub(super) fn lacks_successor(&self, before: &BTreeSet<u64>, after: &BTreeSet<u64>) -> bool {
+        let is_leaving = |node: &u64| self.up.contains(node) && !self.eligible.contains(node);
+        if !before.difference(after).any(is_leaving) || self.eligible.is_subset(&self.up) {
+            return false;
+        }
+        let of_goal = |voters| {
+            let Flaws { unknown, excess_in_regions, excess_in_zones, .. } = self.flaws(voters);
+            self.is_about_locations().then_some((unknown, excess_in_regions, excess_in_zones))
+        };
+        // The system shard needs no more voters than a data shard.
+        let needed = voter_count(self, SYSTEM_SHARD + 1, &self.eligible);
+        after.len() < needed.min(before.len()) || of_goal(after) > of_goal(before)
     }
 
     /// Returns the nodes that could become voters besides these.

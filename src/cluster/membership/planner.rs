@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use everstep_base::periodic;
+use proto::everstep::admin::v1::ClusterStatusResponse;
 use statemachine::op::op::Kind;
 use statemachine::op::{answer, FinishNode, Op, PlaceShard};
 use statemachine::state::{Member, MemberState};
@@ -15,7 +16,7 @@ use tokio::time::{sleep, timeout_at, Instant};
 use super::plan::{plan, PlanInput};
 use super::rows::{voters_of, Rows};
 use super::{log_holders, pacing, splits};
-use crate::health::liveness;
+use crate::health::{liveness, only_copy};
 use crate::{Server, Target, SYSTEM_SHARD};
 
 /// Interval at which the planner checks whether this node has become the leader. Row changes also wake the planner.
@@ -45,15 +46,24 @@ pub(crate) async fn plan_members(server: Arc<Server>) {
 
 /// Commits the next op, if there is one. Returns `true` if more may follow.
 async fn step(server: &Arc<Server>) -> Result<bool, String> {
-    if !server.directory.leads(SYSTEM_SHARD) || next(server, &server.directory.rows()).is_none() {
+    if !server.directory.leads(SYSTEM_SHARD) {
         return Ok(false);
     }
+    let Some(suggested) = next(server, &server.directory.rows(), &server.latest_status()) else { return Ok(false) };
     // The local rows suggest an op, but they may be stale. Check again with a linearizable read, which costs a round
     // trip.
     let deadline = Instant::now() + READ_TIMEOUT;
     let rows = server.router.read(Target::System, deadline).await.map_err(|error| error.to_string())?;
     let rows = Rows::read(&rows).map_err(|fault| fault.to_string())?;
-    let Some(kind) = next(server, &rows) else { return Ok(false) };
+    // The end of a removal cannot be undone, so all nodes are asked again.
+    let is_final = |kind: &Kind| matches!(kind, Kind::FinishNode(op) if rows.state(op.node_id) == MemberState::Leaving);
+    let status = if is_final(&suggested) { server.status().await } else { server.latest_status() };
+    let Some(kind) = next(server, &rows, &status).filter(|kind| is_final(&suggested) || !is_final(kind)) else {
+        return Ok(false);
+    };
+    if let (Kind::FinishNode(op), true) = (&kind, is_final(&kind)) {
+        server.note_checked_removal(op.node_id);
+    }
     let op = Op { kind: Some(kind) };
     let committed = server.router.propose_locally(SYSTEM_SHARD, &op).await.map_err(|error| error.to_string())?;
     match committed.answer.kind {
@@ -74,24 +84,24 @@ fn log_op(kind: &Kind) {
     }
 }
 
-fn next(server: &Server, rows: &Rows) -> Option<Kind> {
-    let status = server.latest_status();
+fn next(server: &Server, rows: &Rows, status: &ClusterStatusResponse) -> Option<Kind> {
     let voters = |shard: u32| match server.directory.replica(shard) {
         Some(group) => Some(group.status().voters),
         None => status.shards.iter().find(|seen| seen.shard == shard).map(|seen| seen.voters.iter().copied().collect()),
     };
     let leaders = rows.shards().into_iter().filter_map(|shard| Some((shard, server.directory.leader_of(shard)?)));
     let down_for = |time| server.alarms.borrow().down_for(time);
-    let full = &down_for(REPLACE_FULL_AFTER) & &liveness::full(&status);
+    let full = &down_for(REPLACE_FULL_AFTER) & &liveness::full(status);
     let (up, down) = (server.up_nodes(), &down_for(server.metadata.placement.replace_after) | &full);
     let input = PlanInput {
         dead: &down - &up,
-        disks: pacing::Disks::of(rows, &status),
-        log_holders: log_holders::steady(rows, &status),
-        defers_balance: splits::is_under_way(&status),
+        disks: pacing::Disks::of(rows, status),
+        log_holders: log_holders::steady(rows, status),
+        keeps_leaving_node: only_copy::wait_for_only_copy(status).is_some(),
+        defers_balance: splits::is_under_way(status),
         ..rows.plan_input(leaders.collect(), up)
     };
-    splits::next_op(server, rows, &status).or_else(|| next_op(rows, &input, &voters))
+    splits::next_op(server, rows, status).or_else(|| next_op(rows, &input, &voters))
 }
 
 /// Returns the next op towards the state that operators requested.
@@ -136,6 +146,7 @@ fn next_op(rows: &Rows, plan_input: &PlanInput, voters: &dyn Fn(u32) -> Option<B
         MemberState::Leaving => {
             rows.placements.values().all(|place| !place.voters.contains(&member.node_id))
                 && log_holders::only_on(&plan_input.log_holders, member.node_id).is_none()
+                && !plan_input.keeps_leaving_node
         }
         MemberState::Unspecified | MemberState::Active | MemberState::Removed => false,
     };
@@ -246,7 +257,7 @@ mod tests {
 
     #[test]
     fn a_node_without_free_disk_gets_no_replica_and_the_leaving_one_stays() {
-        use proto::everstep::admin::v1::{ClusterStatusResponse, NodeStatus, ShardStatus};
+        use proto::everstep::admin::v1::{NodeStatus, ShardStatus};
         let placed = |shard, voters| (shard, Placement { shard, voters, ..Placement::default() });
         let rows = Rows {
             nodes: (1..=4).collect(),
@@ -265,6 +276,28 @@ mod tests {
             next_op(&rows, &PlanInput { disks, ..rows.plan_input(BTreeMap::new(), rows.nodes.clone()) }, &|_| None)
         };
         assert_eq!([99, 100].map(next_with), [None, Some(place(1, &[2, 3, 4].into(), 0))]);
+    }
+
+    #[test]
+    fn a_leaving_node_that_is_up_keeps_its_vote_while_its_successor_is_down() {
+        let (voters, previous) = (vec![1, 2, 4], vec![1, 2, 3]);
+        let moving = Placement { voters, previous, version: 1, ..Placement::default() };
+        let mut rows = Rows {
+            nodes: (1..=5).collect(),
+            members: [member(3, MemberState::Leaving, 4)].into(),
+            ranges: statemachine::split::layout::ranges(1, []),
+            placements: [0, 1].map(|shard| (shard, Placement { shard, ..moving.clone() })).into(),
+            locations: (1..).zip(["r.a", "r.b", "r.c", "r.c", "r.a"].map(String::from)).collect(),
+            ..Rows::default()
+        };
+        let next = |rows: &Rows, up: &[u64]| {
+            next_op(rows, &rows.plan_input(BTreeMap::new(), up.iter().copied().collect()), &|_| None)
+        };
+        assert_eq!(next(&rows, &[1, 2, 3]), None);
+        assert_eq!(next(&rows, &[1, 2]), Some(place(0, &[1, 2].into(), 1)));
+        assert_eq!(next(&rows, &[1, 2, 3, 5]), Some(place(0, &[1, 2, 5].into(), 1)));
+        rows.survival.set_goal(Loss::Zone);
+        assert_eq!(next(&rows, &[1, 2, 3, 5]), None);
     }
 
     #[test]

@@ -24,6 +24,7 @@ use super::bootstrap::BootstrapError;
 use super::lifecycle::Neighbours;
 use super::survey::RecoveryPlan;
 use super::{admission, handshake, superseded};
+use crate::health::removed;
 use crate::{Server, SYSTEM_SHARD};
 
 const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -152,6 +153,7 @@ impl Recovery {
             // Store the new UUID first, so that the lost nodes are ignored even if a later step crashes.
             record_cluster(&self.data_dir, &origin_of(&plan).to_string())?;
             forget_old_cluster(&self.data_dir)?;
+            removed::note_lost(&self.data_dir, &plan.lost)?;
             self.replicas.retain(|shard, _| plan.kept.contains_key(shard));
             forget_lost_children(&plan, &self.data_dir, self.stopped.log_store())?;
             for &shard in plan.kept.keys() {
@@ -196,6 +198,8 @@ pub(super) async fn finish(server: &Server, addresses: &[String]) -> Result<(), 
     tracing::warn!(uuid = plan.uuid, "all survivors agree: the recovery begins, and can no longer be canceled");
     blocking::in_place(|| record_cluster(server.data_dir(), &origin_of(&plan).to_string()))?;
     blocking::in_place(|| forget_old_cluster(server.data_dir()))?;
+    plan.lost.iter().for_each(|node| server.note_checked_removal(*node));
+    server.write_uptime().await;
     blocking::in_place(|| forget_lost_children(&plan, server.data_dir(), server.groups.log_store()))?;
     for (&shard, kept) in &plan.kept {
         if kept.node == this_node {

@@ -65,23 +65,33 @@ pub(crate) fn removal(
         connected(status.nodes.iter().filter(|other| other.node_id != node && takes_entries(other)), needs_no_relay);
     // A node whose disk is short of space still votes for its replacement.
     let voting = status.nodes.iter().filter(|node| takes_entries(node)).map(|node| node.node_id).collect();
-    for (shard, after) in plan(&plan_input) {
+    let planned = plan(&plan_input);
+    for (&shard, after) in &planned {
         let before = &plan_input.voters_now[&shard];
         if !has_quorum(before, &voting) {
             let voters = describe_voters(before, &voting);
             return Err(Objection::WhileDown(format!("{} has no quorum now: of its voters {voters}", name(shard))));
         }
         let up = if has_quorum(before, &up) { &staying & &up } else { staying.clone() };
-        if !has_quorum(&after, &up) {
+        if !has_quorum(after, &up) {
             return Err(Objection::WhileDown(format!(
                 "without node {node} {} would have the voters {}: no quorum; bring a node back or replace one first",
                 name(shard),
-                describe_voters(&after, &up)
+                describe_voters(after, &up)
             )));
         }
     }
     room_without(rows, status, &plan_input, node)
         .map_err(|why| Objection::Always(format!("{why}; add a node first")))?;
+    let weakened =
+        planned.iter().find(|(shard, after)| plan_input.lacks_successor(&plan_input.voters_now[shard], after));
+    if let Some((&shard, _)) = weakened {
+        return Err(Objection::WhileDown(format!(
+            "{} needs node {node} while these nodes are down: {}; bring them back, or remove or replace them first",
+            name(shard),
+            list(&Vec::from_iter(&plan_input.eligible - &plan_input.up))
+        )));
+    }
     let left = plan_input.eligible.len();
     Ok(match left {
         1 => "one node is left: the cluster does not survive its loss".into(),

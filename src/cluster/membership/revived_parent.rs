@@ -23,8 +23,8 @@ pub(crate) fn last_hashes(server: &Server, parent: u32) -> anyhow::Result<Vec<Ap
 
 /// Stops the node if its replica of the parent has committed entries that the children lack.
 pub(super) fn stop_if_revived(server: &Server, parent: &Group, split: &Split, hashes: &[AppliedHash]) {
-    // Rows that cannot be read are the copy of nothing.
-    let verdict = by_rows(&parent.read_view(), split, hashes).unwrap_or(Some(false));
+    // If the rows cannot be read, the hashes decide.
+    let verdict = by_rows(&parent.read_view(), split, hashes).unwrap_or(None);
     if simulation::omits(Safeguard::DivergenceChecks) || verdict == Some(false) {
         return;
     }

@@ -51,7 +51,7 @@ impl ReadOnly {
             Self::Frozen => "the cluster was restored with --frozen, and answers only reads",
             Self::AwaitsNodes => {
                 "the cluster was restored, and answers only reads until a majority of its `peers` has joined and every shard has \
-                 a second voter: start them with empty data directories"
+                 a second voter: start the missing nodes, with empty data directories unless they took part in a recovery"
             }
             Self::Unchecked => "the cluster waits for its backup storage to say whether a standby was promoted",
             Self::Standby => "the cluster is a standby, and answers only reads until it is promoted",

@@ -109,7 +109,7 @@ pub async fn run(config: Config, options: Options, stop: CancellationToken) -> a
         }
         Some(why) => Err(anyhow!(why)),
         // A pod can be stopped before it has seen its removal. Long after, its cluster could no longer confirm its logs.
-        None if is_leaving => check_if_obsolete(&config, &neighbours).await.map(drop),
+        None if is_leaving => lifecycle::check_if_obsolete(&neighbours, &config.data_dir).await.map(drop),
         None => Ok(()),
     }
 }
@@ -174,7 +174,7 @@ async fn stored_place(config: &Config) -> anyhow::Result<Option<(u64, Start)>> {
         return Ok(Some((config.node_id, Start::Join)));
     };
     let neighbours = Neighbours::new(config, Certificates::read(config)?.connector);
-    if let Some(is_confirmed) = check_if_obsolete(config, &neighbours).await? {
+    if let Some(is_confirmed) = lifecycle::check_if_obsolete(&neighbours, directory).await? {
         ensure!(is_confirmed, "no member has confirmed yet that it has this removed node's writes");
         tracing::warn!(
             node = node_id,
@@ -183,20 +183,8 @@ async fn stored_place(config: &Config) -> anyhow::Result<Option<(u64, Start)>> {
         identity::discard(directory)?;
         return Ok(None);
     }
-    Ok(Some((node_id, start_of(node_id, &recorded_origin(config)?))))
-}
-
-/// If the cluster has removed or replaced the data directory's node, returns whether it has confirmed that it has all its writes.
-async fn check_if_obsolete(config: &Config, neighbours: &Neighbours) -> anyhow::Result<Option<bool>> {
-    let Some((node_id, incarnation)) = identity::owner(&config.data_dir)? else { return Ok(None) };
-    if !lifecycle::is_obsolete(neighbours, node_id, &incarnation, &recorded_origin(config)?).await {
-        return Ok(None);
-    }
-    lifecycle::refuse_only_copy(neighbours, &config.data_dir).await.map(Some)
-}
-
-fn recorded_origin(config: &Config) -> anyhow::Result<Origin> {
-    Ok(Origin::parse(&identity::recorded_cluster(&config.data_dir)?.unwrap_or_default()))
+    let origin = Origin::parse(&identity::recorded_cluster(directory)?.unwrap_or_default());
+    Ok(Some((node_id, start_of(node_id, &origin))))
 }
 
 fn start_of(node_id: u64, origin: &Origin) -> Start {

@@ -155,6 +155,21 @@ fn a_term_that_was_won_twice_is_noticed_before_its_last_copy_is_deleted() {
 }
 
 #[test]
+fn a_node_with_the_only_copy_does_not_leave_in_silence() {
+    passes(&["1000104"], "faults");
+    passes(&["1000204"], "faults");
+    passes(&["1000304"], "faults");
+    passes(&["1000114"], "faults");
+    passes(&["1000214"], "faults");
+    passes(&["1000414"], "faults");
+}
+
+#[test]
+fn a_replaced_node_keeps_its_votes_while_its_successor_is_down() {
+    passes(&["1000314"], "faults");
+}
+
+#[test]
 fn an_idle_node_notices_that_its_state_stores_hang() {
     passes(&["500"], "faults");
 }

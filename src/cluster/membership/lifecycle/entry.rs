@@ -15,6 +15,7 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::Neighbours;
+use crate::health::only_copy;
 use crate::member_state;
 
 /// Step between the node ids that one address gets over time: 2, 102, 202. Ids never collide as long as the configured
@@ -58,7 +59,8 @@ async fn vacate(neighbours: &Neighbours, address: &str) -> Result<(), Status> {
     if earlier.up {
         return Err(Status::unavailable(format!("node {node_id} has the same address and still runs")));
     }
-    if member_state(&earlier.member) != MemberState::Leaving {
+    let is_leaving = member_state(&earlier.member) == MemberState::Leaving;
+    if !is_leaving || only_copy::wait_for_only_copy(&status).is_some() {
         let refused = |status: Status| {
             Status::unavailable(format!("node {node_id} had this address and cannot be removed: {}", status.message()))
         };
@@ -86,7 +88,7 @@ async fn unused_id(neighbours: &Neighbours, address: &str, first_id: u64) -> Res
 
 /// Returns true if the data directory's own cluster reports that its node was removed or has another data directory.
 #[boxed]
-pub async fn is_obsolete(neighbours: &Neighbours, node_id: u64, incarnation: &[u8], origin: &Origin) -> bool {
+pub(super) async fn is_obsolete(neighbours: &Neighbours, node_id: u64, incarnation: &[u8], origin: &Origin) -> bool {
     neighbours.greet_all(node_id).await.iter().any(|(_, answer)| disowns(answer, incarnation, origin))
 }
 

@@ -17,11 +17,11 @@ mod neighbours;
 mod only_copy;
 mod service;
 
-pub use entry::{find_place, is_obsolete};
+pub use entry::find_place;
 pub use exit::{is_leaving, wait_until_dispensable};
 pub use init::{check_all_empty, init};
 pub use neighbours::Neighbours;
-pub use only_copy::refuse_only_copy;
+pub use only_copy::{check_if_obsolete, refuse_only_copy};
 pub use proto::everstep::lifecycle::v1::Phase;
 pub use service::{InitCall, LifecycleService};
 

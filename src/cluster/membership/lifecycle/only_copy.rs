@@ -15,6 +15,7 @@ use proto::everstep::admin::v1::{AppliedHash, GreetRequest, GreetResponse, Uptim
 use statemachine::split::layout;
 use statemachine::tables;
 
+use super::entry::is_obsolete;
 use super::Neighbours;
 use crate::health::{replaced, rollback};
 use crate::membership::revived_parent;
@@ -23,12 +24,24 @@ use crate::SYSTEM_SHARD;
 /// The members' answers, by their addresses.
 type Answers = BTreeMap<String, GreetResponse>;
 
+/// If the cluster has removed the data directory's node, or has given its id to another one, does what [`refuse_only_copy`] does.
+pub async fn check_if_obsolete(neighbours: &Neighbours, directory: &Path) -> anyhow::Result<Option<bool>> {
+    let Some((node_id, incarnation)) = identity::owner(directory)? else { return Ok(None) };
+    let origin = Origin::parse(&identity::recorded_cluster(directory)?.unwrap_or_default());
+    if !is_obsolete(neighbours, node_id, &incarnation, &origin).await {
+        return Ok(None);
+    }
+    refuse_only_copy(neighbours, directory).await.map(Some)
+}
+
 /// Fails, and alarms the members, if the data directory may have a committed entry that its cluster lacks. Returns false if no member can
-/// tell yet.
+/// tell yet, or if the directory cannot be read.
 #[boxed]
 pub async fn refuse_only_copy(neighbours: &Neighbours, directory: &Path) -> anyhow::Result<bool> {
-    // A log that cannot be read is the copy of nothing.
-    let Ok(logs) = blocking::in_place(|| Logs::read(directory)) else { return Ok(true) };
+    let logs = match blocking::in_place(|| Logs::read(directory)) {
+        Ok(logs) => logs,
+        Err(error) => return Ok(unreadable(&error)),
+    };
     let origin = identity::recorded_cluster(directory)?.unwrap_or_default();
     let request = GreetRequest { hashes_of: logs.last.keys().copied().collect(), origin, ..Default::default() };
     let answers = ask_members(neighbours, logs.addresses.clone(), &request).await;
@@ -37,7 +50,7 @@ pub async fn refuse_only_copy(neighbours: &Neighbours, directory: &Path) -> anyh
     let ends = String::from_iter(logs.last.iter().map(|(shard, id)| format!("{shard}:{}:{};", id.term, id.index)));
     let may_be_old = own.written == 0 || Note::ConfirmedEnds.read(directory)?.as_ref() == Some(&ends);
     let node = identity::owner(directory)?.map_or(0, |(node, _)| node);
-    let compare = || match has_entries_in_doubt(directory, node, &own, &answers) {
+    let compare = || match has_entries_in_doubt(&logs.replaced, node, &own, &answers) {
         true => Err("it has replaced entries that are in doubt".into()),
         false => logs.compare(&own, &answers, may_be_old),
     };
@@ -60,10 +73,16 @@ pub async fn refuse_only_copy(neighbours: &Neighbours, directory: &Path) -> anyh
     }
 }
 
-fn has_entries_in_doubt(directory: &Path, node: u64, own: &Uptime, answers: &Answers) -> bool {
+/// Logs why the logs cannot be compared, and returns that they are not confirmed.
+fn unreadable(error: &dyn std::fmt::Display) -> bool {
+    tracing::warn!(%error, "cannot compare this removed node's data with its cluster; if it is damaged, delete it");
+    false
+}
+
+fn has_entries_in_doubt(replaced: &[truncated::File], node: u64, own: &Uptime, answers: &Answers) -> bool {
     let uptimes = answers.values().flat_map(|answer| &answer.uptime).chain([own]);
     let starts = uptimes.flat_map(|uptime| uptime.unchecked_starts.iter().copied()).collect();
-    truncated::files(directory).unwrap_or_default().iter().any(replaced::is_in_doubt(node, starts))
+    replaced.iter().any(replaced::is_in_doubt(node, starts))
 }
 
 /// Asks the nodes that this one knows, and then the other members that they know. Any of them may have the only replica that answers.
@@ -87,6 +106,7 @@ struct Logs {
     node: StoppedNode,
     committed: BTreeMap<u32, LogId>,
     last: BTreeMap<u32, LogId>,
+    replaced: Vec<truncated::File>,
     /// The peer addresses of the members that it remembers.
     addresses: BTreeSet<String>,
 }
@@ -96,12 +116,14 @@ impl Logs {
         let node = StoppedNode::open(directory)?;
         let (mut committed, mut last) = (BTreeMap::new(), BTreeMap::new());
         for shard in node.shards()? {
-            let known = node.committed(shard).ok().flatten();
+            let known = node.committed(shard)?;
             committed.extend(known.map(|id| (shard, id)));
-            last.extend(node.last_entry(shard).ok().flatten().or(known).map(|id| (shard, id)));
+            last.extend(node.last_entry(shard)?.or(known).map(|id| (shard, id)));
         }
         let members = node.rows(SYSTEM_SHARD).ok().and_then(|rows| tables::nodes(&rows).ok()).unwrap_or_default();
-        Ok(Self { node, committed, last, addresses: members.into_iter().map(|node| node.peer_address).collect() })
+        let replaced = truncated::files(directory).map_err(|error| StoreError::io("truncated entries", error))?;
+        let addresses = members.into_iter().map(|node| node.peer_address).collect();
+        Ok(Self { node, committed, last, replaced, addresses })
     }
 
     fn history(&self, shard: u32) -> Result<Vec<AppliedHash>, StoreError> {
@@ -121,11 +143,14 @@ impl Logs {
             let histories = answers.values().filter_map(|answer| answer.hashes.get(&shard));
             let history = Vec::from_iter(histories.flat_map(|all| all.entries.iter().copied()));
             let split = layout::end_of(splits, shard);
-            let is_revived =
-                |split| revived_parent::is_revived(&self.node, split, &history, entry.index).unwrap_or(false);
-            if history.iter().any(|other| exclude_each_other(id(other), entry))
-                || split.is_some_and(is_revived)
-                || term_won_twice(&self.history(shard).unwrap_or_default(), &history).is_some()
+            let has_other_proposals = || {
+                anyhow::Ok(
+                    split.map_or(Ok(false), |it| revived_parent::is_revived(&self.node, it, &history, entry.index))?
+                        || term_won_twice(&self.history(shard)?, &history).is_some(),
+                )
+            };
+            let has_other_proposals = has_other_proposals().inspect_err(|error| is_confirmed = unreadable(error));
+            if history.iter().any(|other| exclude_each_other(id(other), entry)) || has_other_proposals.unwrap_or(false)
             {
                 return Err(format!(
                     "its cluster lacks entry {} of shard {shard}, which may be committed",

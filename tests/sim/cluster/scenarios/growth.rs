@@ -240,8 +240,10 @@ pub async fn full_cluster_grows() {
     // So long a full voter keeps its vote.
     seconds(30).await;
     eventually(30, "progress", async || {
-        let voters = status(4).await?.shards.pop().unwrap_or_default().voters;
-        (voters == [4, 5, 6]).then_some(()).ok_or_else(|| format!("the voters are {voters:?}"))
+        // The old leader carries out the change, and leads for a moment longer.
+        let ShardStatus { voters, leader, .. } = status(4).await?.shards.pop().unwrap_or_default();
+        let has_moved = voters == [4, 5, 6] && voters.contains(&leader);
+        has_moved.then_some(()).ok_or_else(|| format!("n{leader} leads the voters {voters:?}"))
     })
     .await;
     require(failover::writes(&site).await, "progress", || "the grown cluster takes no start".into());

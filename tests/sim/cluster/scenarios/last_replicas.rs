@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use everstep_cluster::{problems, wait_for_backup};
 use futures::future::OptionFuture;
-use proto::everstep::admin::v1::{DisarmRequest, RemoveNodeRequest, TransferLeaderRequest};
+use proto::everstep::admin::v1::{DisarmRequest, RemoveNodeRequest, ReplaceNodeRequest, TransferLeaderRequest};
 use tokio::time::sleep;
 
 use super::failover;
@@ -85,10 +85,10 @@ pub async fn revived_shard(ending: Ending, elections: usize, splits: bool) {
     faults::heal();
     site.start_all().await;
     seconds(30).await;
-    let mut said = Vec::from_iter(voters.iter().copied().filter_map(exit_of));
+    // Without a split, either side may win the next election.
+    let mut said = Vec::from_iter(if splits { &old[..] } else { &voters }.iter().copied().filter_map(exit_of));
     said.extend(status(voters[2]).await.iter().flat_map(problems));
     let report = match ending {
-        // Either side may win the next election.
         Ending::Return | Ending::Crash if !splits => "may have the only copy of acknowledged writes",
         _ if elections == MANY_ELECTIONS => "too many elections",
         Ending::AreRemoved => "its cluster lacks entry",
@@ -174,7 +174,8 @@ pub async fn term_won_twice(fate: Witness) {
         let remove = async { within(20, admin(old).remove_node(request)).await };
         let start = OptionFuture::from((fate == Witness::IsRemovedAtItsStart).then(|| site.start(witness)));
         let (removed, _) = tokio::join!(remove, start);
-        return require(removed.is_err(), "safety", || format!("n{witness} is removed with the forgotten write"));
+        let is_refused = removed.as_ref().is_err_and(|error| error.message().contains("only copy"));
+        return require(is_refused, "safety", || format!("the removal of n{witness} is answered with {removed:?}"));
     }
     if fate == Witness::IsRemoved {
         let request = RemoveNodeRequest { node_id: witness, force: true, ..Default::default() };
@@ -189,6 +190,122 @@ pub async fn term_won_twice(fate: Witness) {
     let exit = exit_of(witness).unwrap_or_default();
     let is_kept = exit.contains("only copy of acknowledged writes");
     require(is_kept, "safety", || format!("n{witness} has given up the forgotten write: {exit}"));
+}
+
+/// The nodes `witness` and `old` acknowledge a write and lose power, and the disk of `old` is set back to before the write.
+async fn forget_a_write(witness: u64, old: u64) {
+    let image = data_dir(old).with_extension("image");
+    machines::copy_at_rest(&data_dir(old), &image);
+    let start = async || load::start_order(client(old), "forgotten", "nobody").await.map_err(|error| error.to_string());
+    eventually(60, "progress", start).await;
+    faults::inject([witness, old].map(Fault::PoweredOff)).await;
+    faults::heal();
+    machines::copy(&image, &data_dir(old));
+}
+
+/// A node gets the only copy of a write after its removal has begun. It then `returns`, or is given up.
+pub async fn leaving_with_the_only_copy(returns: bool) {
+    let mut site = Site::new(1..=4, None).with_one_shard();
+    let shard = come_to_rest(&site).await.shards.swap_remove(1);
+    let (leaving, old) = (shard.leader, shard.voters.into_iter().find(|node| *node != shard.leader).expect("it has 3"));
+    site.nodes.retain(|node| *node != leaving);
+    remove(old, leaving).await;
+    faults::inject(site.nodes.iter().copied().filter(|node| *node != old).map(Fault::Killed)).await;
+    forget_a_write(leaving, old).await;
+    site.start_all().await;
+    seconds(30).await;
+    let said = problems(&status(old).await.expect("it runs")).concat();
+    let stays = said.contains(&format!("node {leaving} stays, because it may have the only copy"));
+    require(stays, "safety", || format!("n{leaving} has left with the forgotten write: {said}"));
+    if returns {
+        site.start(leaving).await;
+        seconds(30).await;
+        let said = problems(&status(old).await.expect("it runs")).concat();
+        return require(said.contains("only copy"), "safety", || format!("the write is lost in silence: {said}"));
+    }
+    let request = RemoveNodeRequest { node_id: leaving, force: true, ..Default::default() };
+    within(20, admin(pick(&site.nodes)).remove_node(request)).await.expect("the others work");
+    come_to_rest(&site).await;
+}
+
+/// A pod loses its volume with the only copy of a write. Then the other pods lose theirs, one after the other.
+pub async fn volume_with_the_only_copy_is_lost() {
+    let mut site = Site::new(1..=3, None).with_one_shard();
+    site.install_as_pods().await;
+    come_to_rest(&site).await;
+    faults::inject([Fault::Killed(3)]).await;
+    forget_a_write(1, 2).await;
+    for pod in 1..=3 {
+        faults::inject(machines::is_running(pod).then_some(Fault::PoweredOff(pod))).await;
+        faults::heal();
+        machines::remove(&data_dir(pod));
+        site.start_all().await;
+        seconds(20).await;
+    }
+    let said = problems(&status(2).await.expect("it runs"));
+    let is_only_problem = matches!(&said[..], [line] if line.contains("the removed node 1 may have the only copy"));
+    require(is_only_problem, "safety", || format!("the pod has not replaced its node with an alarm: {said:?}"));
+}
+
+/// While the node with the only copy of a write is down, new nodes take the places of all that have seen it.
+pub async fn witnesses_are_replaced() {
+    let mut site = Site::new(1..=3, None).with_one_shard();
+    come_to_rest(&site).await;
+    faults::inject([Fault::Killed(3)]).await;
+    forget_a_write(1, 2).await;
+    site.nodes = vec![2, 3, 4, 5, 6];
+    site.start_all().await;
+    for node in [2, 3] {
+        seconds(15).await;
+        remove(4, node).await;
+    }
+    seconds(15).await;
+    let answer = within(20, admin(4).remove_node(RemoveNodeRequest { node_id: 1, ..Default::default() })).await;
+    let is_refused = answer.as_ref().is_err_and(|error| error.message().contains("only copy"));
+    require(is_refused, "safety", || format!("the removal of n1 is answered with {answer:?}"));
+}
+
+/// All founders go back to images from before a fourth node joined. If its id `is_reused`, an empty node joins before it returns.
+pub async fn member_is_forgotten(is_reused: bool) {
+    let (mut site, image) = (Site::new(1..=3, None).with_one_shard(), |node| data_dir(node).with_extension("image"));
+    come_to_rest(&site).await;
+    (1..=3).for_each(|node| machines::copy_at_rest(&data_dir(node), &image(node)));
+    add_nodes(&mut site, 1).await;
+    come_to_rest(&site).await;
+    faults::inject((1..=if is_reused { 4 } else { 3 }).map(Fault::PoweredOff)).await;
+    faults::heal();
+    (1..=3).for_each(|node| machines::copy(&image(node), &data_dir(node)));
+    if is_reused {
+        machines::copy(&data_dir(4), &image(4));
+        machines::remove(&data_dir(4));
+        come_to_rest(&site).await;
+        faults::inject([Fault::PoweredOff(4)]).await;
+        faults::heal();
+        machines::copy(&image(4), &data_dir(4));
+    }
+    site.start_all().await;
+    seconds(15).await;
+    let said = problems(&status(1).await.expect("it runs")).concat();
+    require(said.contains("the removed node 4 may have the only copy"), "safety", || {
+        format!("n4 is forgotten in silence: {said}")
+    });
+}
+
+/// A node that is replaced while it runs keeps its votes while its replacement is down.
+pub async fn successor_fails() {
+    let mut site = Site::new(1..=4, None).with_one_shard();
+    let voters = come_to_rest(&site).await.shards.swap_remove(1).voters;
+    let (old, new) = (voters[0], site.nodes.iter().copied().find(|node| !voters.contains(node)).expect("it has 4"));
+    let request = ReplaceNodeRequest { node_id: old, replaced_by: new, force: false };
+    within(20, admin(old).replace_node(request)).await.expect("all nodes work");
+    faults::inject([Fault::Killed(new)]).await;
+    seconds(20).await;
+    let status = status(voters[1]).await.expect("it runs");
+    let is_kept = status.shards[1].voters == voters && problems(&status).concat().contains("keeps the votes");
+    require(is_kept, "safety", || format!("the voters are {:?}: {:?}", status.shards[1].voters, problems(&status)));
+    faults::heal();
+    site.nodes.retain(|node| *node != old);
+    come_to_rest(&site).await;
 }
 
 /// A voter misses more elections than its shard remembers, and so cannot tell whether a snapshot would replace acknowledged writes.
