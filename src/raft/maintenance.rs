@@ -6,7 +6,6 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use proto::everstep::admin::v1::DiskSpeed;
 use tokio_util::sync::CancellationToken;
 
 use super::{metric, purge, Group, GroupStatus, Groups};
@@ -67,8 +66,9 @@ pub(super) async fn probe_disk(groups: Weak<Groups>) {
     loop {
         periodic::wait(PROBE_INTERVAL).await;
         let Some(groups) = groups.upgrade() else { return };
-        let is_well = groups.disk() == DiskState::Enough && groups.disk_speed() == DiskSpeed::Normal;
-        let Some(group) = groups.group(0).filter(|_| is_well) else { continue };
+        // A slow disk is probed too, or it would count as quick again as soon as it is idle.
+        let is_free = groups.disk() == DiskState::Enough && !groups.resources().waits.is_overdue();
+        let Some(group) = groups.group(0).filter(|_| is_free) else { continue };
         // Fails only while the node stops.
         group.log.probe_disk().ok();
         let (waits, directory) = (groups.resources().waits.clone(), groups.directory(0));

@@ -53,15 +53,25 @@ impl DiskWaits {
         operation()
     }
 
-    /// Takes a sample. A stall shows late by at most the time between two calls.
-    pub fn speed(&self) -> DiskSpeed {
-        let (mut samples, now) = (self.samples.lock(), Instant::now());
+    /// Takes a sample, and returns the least age of the oldest unfinished operation.
+    fn oldest(&self, samples: &mut Samples, now: Instant) -> Duration {
         let other = 1 - self.current.load(Relaxed);
         if self.unfinished[other].load(Relaxed) == 0 {
             self.current.store(other, Relaxed);
             samples.swapped = Some(now);
         }
-        match now - samples.swapped.unwrap_or(now) {
+        now - samples.swapped.unwrap_or(now)
+    }
+
+    /// Returns whether a slow operation is still unfinished.
+    pub fn is_overdue(&self) -> bool {
+        self.oldest(&mut self.samples.lock(), Instant::now()) >= SLOW_AFTER
+    }
+
+    /// A stall shows late by at most the time between two calls.
+    pub fn speed(&self) -> DiskSpeed {
+        let (mut samples, now) = (self.samples.lock(), Instant::now());
+        match self.oldest(&mut samples, now) {
             age if age >= STALLED_AFTER => samples.stalled = Some(now),
             age if age >= SLOW_AFTER => samples.slow = Some(now),
             _ => {}
@@ -97,7 +107,9 @@ mod tests {
         let hung = waits.begin();
         assert_eq!(after(3, &waits).await, DiskSpeed::Slow);
         assert_eq!(after(2, &waits).await, DiskSpeed::Stalled);
+        assert!(waits.is_overdue());
         drop(hung);
+        assert!(!waits.is_overdue());
         assert_eq!(after(9, &waits).await, DiskSpeed::Stalled);
         assert_eq!(after(1, &waits).await, DiskSpeed::Normal);
     }

@@ -12,8 +12,10 @@ use everstep_base::periodic;
 use everstep_base::quorum::has_quorum;
 use everstep_storage::DiskState;
 use proto::everstep::admin::v1::DiskSpeed;
-use tokio::time::Instant;
+use tokio::time::{sleep, timeout, Instant};
+use tokio_util::task::AbortOnDropHandle;
 
+use super::links;
 use super::liveness::{connected, is_silent, reaches, takes_entries, votes_in_time};
 use crate::Server;
 
@@ -28,6 +30,9 @@ pub(super) async fn run(server: Arc<Server>) {
         periodic::wait(CHECK_INTERVAL).await;
         let is_stalled = server.groups.disk_speed() == DiskSpeed::Stalled;
         metrics::gauge!("everstep_disk_stalled").set(u8::from(is_stalled));
+        if is_stalled && !was_stalled {
+            ask_again(server.clone()).await;
+        }
         let is_unfit = is_stalled || server.groups.disk() == DiskState::Full;
         let (fit, mut silent) = (fit_nodes(&server), server.alarms.borrow().silent_nodes());
         // An alarm outlasts a node's return by up to one round.
@@ -56,6 +61,14 @@ pub(super) async fn run(server: Arc<Server>) {
         }
         was_stalled = is_stalled;
     }
+}
+
+/// Gets statuses that show whether the other disks have become slow together with this one. An idle node needs a second more to notice.
+async fn ask_again(server: Arc<Server>) {
+    sleep(CHECK_INTERVAL).await;
+    // Handling the answers may touch the disk, so it has its own task.
+    let asked = AbortOnDropHandle::new(tokio::spawn(async move { links::ask_all(&server).await }));
+    timeout(CHECK_INTERVAL, asked).await.ok();
 }
 
 /// Returns other nodes that take entries, have a quick disk, and reach each other.

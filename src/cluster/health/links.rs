@@ -111,6 +111,11 @@ impl Server {
     }
 }
 
+/// Renews the latest status of each other member.
+pub(super) async fn ask_all(server: &Server) {
+    join_all(server.other_nodes().map(|node| server.status_of(node))).await;
+}
+
 /// Checks all links, and returns the status of each other member.
 pub(super) async fn check_all(server: &Server) -> Vec<NodeStatus> {
     server.links.by_node.lock().retain(|node, _| server.directory.peers.node(*node).is_some());
