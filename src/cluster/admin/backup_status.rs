@@ -2,9 +2,9 @@
 //! node status, and every node retains the log entries that have not been backed up yet.
 
 use everstep_raft::LogHoldOptions;
-use proto::everstep::admin::v1::BackupStatus;
+use proto::everstep::admin::v1::{BackupStatus, NodeStatus};
 
-use crate::Server;
+use crate::{Server, SYSTEM_SHARD};
 
 impl Server {
     /// Makes this node retain log entries for backups. Must be called before the node's shards start.
@@ -31,8 +31,17 @@ impl Server {
         self.backup.lock().clone()
     }
 
+    /// Keeps what the system shard's leader reports, so that a failure stays visible if this node takes the backup over.
+    pub(crate) fn follow_backup(&self, others: &[NodeStatus]) {
+        others.iter().filter_map(|node| node.backup.as_ref()).for_each(|backup| self.release_logs(backup));
+        let leader = others.iter().find(|node| Some(node.node_id) == self.directory.leader_of(SYSTEM_SHARD));
+        if let (Some(own), Some(its)) = (&mut *self.backup.lock(), leader.and_then(|node| node.backup.as_ref())) {
+            (own.error, own.went_back) = (its.error.clone(), its.went_back);
+        }
+    }
+
     /// Allows each shard to purge the log entries that the backup already has.
-    pub(crate) fn release_logs(&self, status: &BackupStatus) {
+    fn release_logs(&self, status: &BackupStatus) {
         for (shard, &index) in (0..).zip(&status.copied) {
             if let Some(group) = self.groups.group(shard) {
                 group.log_hold().note_copied(index);

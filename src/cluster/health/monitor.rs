@@ -37,7 +37,7 @@ pub(super) async fn run(server: Arc<Server>) {
             return server.tasks.fail(format!("the replica of shard {} ended: {}", replica.shard, replica.stopped));
         }
         server.hold_logs_for_waiting(&others);
-        others.iter().filter_map(|node| node.backup.as_ref()).for_each(|backup| server.release_logs(backup));
+        server.follow_backup(&others);
         server.update_alarms(&find_alarms(&server, &own, &others));
         report_node(&server, &own);
         let knows_rollback = !own.rolled_back.is_empty();

@@ -24,7 +24,13 @@ fn nodes_serve_without_replicas() {
 
 #[test]
 fn slow_disks_on_all_nodes_end_none() {
-    passes(&["5"], "signals");
+    passes(&["25"], "signals");
+    passes(&["45"], "signals");
+}
+
+#[test]
+fn a_failing_backup_stays_visible_after_an_election() {
+    passes(&["955"], "faults");
 }
 
 #[test]

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use everstep_base::clock;
 use everstep_base::simulation::DiskAccess;
-use proto::everstep::admin::v1::{DrainNodeRequest, SetSurvivalRequest};
+use proto::everstep::admin::v1::{DrainNodeRequest, SetSurvivalRequest, TransferLeaderRequest};
 use statemachine::state::{Loss, Survival};
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
 use crate::checks::{self, GRACE};
-use crate::faults::{self, DiskFault, Fault, LinkFault};
+use crate::faults::{self, BucketFault, DiskFault, Fault, LinkFault};
 use crate::load::{Load, SHARED_QUEUE};
 use crate::operator::{self, admin, bring_up, eventually, seconds, within};
 use crate::site::Site;
@@ -186,6 +186,30 @@ pub async fn backup_catches_up() {
         stored.latest().filter(|latest| *latest >= now).ok_or_else(|| "the backup has not caught up".to_owned())
     })
     .await;
+}
+
+/// The backup fails, and then the system shard gets a new leader, whose calls to the bucket hang.
+pub async fn failing_backup_changes_hands() {
+    let site = Site::new(1..=3, Some(1)).with_one_shard();
+    let of_leader = async || {
+        let status = operator::status(1).await?;
+        let leader = status.nodes.into_iter().find(|node| node.node_id == status.shards[0].leader);
+        let failing = leader.filter(|node| node.backup.as_ref().is_some_and(|backup| !backup.error.is_empty()));
+        failing.map(|node| node.node_id).ok_or_else(|| "the backup seems to work".to_owned())
+    };
+    bring_up(&site).await;
+    faults::inject(site.nodes.iter().map(|&node| Fault::Bucket(node, BucketFault::Refuses))).await;
+    let next = eventually(60, "progress", of_leader).await % 3 + 1;
+    seconds(5).await;
+    faults::heal();
+    faults::inject(site.nodes.iter().map(|&node| Fault::Bucket(node, BucketFault::Hangs))).await;
+    let request = TransferLeaderRequest { shard: 0, node_id: next };
+    within(20, admin(next).transfer_leader(request)).await.expect("all nodes work");
+    let found = of_leader().await;
+    require(found == Ok(next), "safety", || format!("after the election of n{next}: {found:?}"));
+    faults::heal();
+    backup_catches_up().await;
+    eventually(60, "progress", async || of_leader().await.err().ok_or_else(|| "the error stays".to_owned())).await;
 }
 
 /// All disks are slow. No node may end, stop serving or give up a shard for that.

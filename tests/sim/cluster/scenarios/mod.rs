@@ -67,6 +67,7 @@ pub async fn of_seed(seed: u64) {
         4 => mishaps::run(&[4, 60, 400], hides_replicas).await,
         5 if seed % 100 == 15 => mishaps::slow_link_in_the_only_majority().await,
         5 if seed % 100 == 35 => mishaps::slow_link_of_a_leader(1800 + seed / 100 % 5 * 100).await,
+        5 if seed % 1000 == 955 => mishaps::failing_backup_changes_hands().await,
         5 => mishaps::slow_disks_everywhere().await,
         6 if seed % 50 == 46 => lost_disks::emptied_first_node().await,
         6 if seed % 100 == 56 => lost_disks::recovered_first_node().await,
