@@ -32,8 +32,7 @@ pub(super) fn alarms(uptime: &Uptime) -> Vec<u64> {
 pub(crate) fn note_lost(directory: &Path, nodes: &[u64]) -> Result<(), StoreError> {
     let mut uptime = rollback::stored(directory)?;
     for node in nodes {
-        let count = uptime.alarm_counts.entry(*node).or_default();
-        *count = CHECKED.max(*count);
+        raise_count(&mut uptime, *node, |_| CHECKED);
     }
     Note::Uptime.write(directory, &rollback::encode(&uptime))
 }
@@ -77,22 +76,24 @@ impl Server {
         self.store_uptime().await
     }
 
-    /// Changes the count of a node's alarm, unless that would lower it.
     pub(super) fn raise_alarm_count(&self, node: u64, change: impl FnOnce(u64) -> u64) {
-        self.uptimes.change(|own| {
-            let before = own.alarm_counts.get(&node).copied().unwrap_or_default();
-            let count = change(before);
-            if count <= before {
-                return false;
-            }
-            own.alarm_counts.insert(node, count);
-            if count % 2 == 1 {
-                tracing::error!(
-                    node,
-                    "a removed node may have the only copy of acknowledged writes: see docs/repair.md#a-removed-node-has-returned"
-                );
-            }
-            true
-        });
+        self.uptimes.change(|own| raise_count(own, node, change));
     }
+}
+
+/// Changes the count of a node's alarm, unless that would lower it. Returns whether it has changed.
+fn raise_count(uptime: &mut Uptime, node: u64, change: impl FnOnce(u64) -> u64) -> bool {
+    let before = uptime.alarm_counts.get(&node).copied().unwrap_or_default();
+    let count = change(before);
+    if count <= before {
+        return false;
+    }
+    uptime.alarm_counts.insert(node, count);
+    if count % 2 == 1 {
+        tracing::error!(
+            node,
+            "a removed node may have the only copy of acknowledged writes: see docs/repair.md#a-removed-node-has-returned"
+        );
+    }
+    true
 }

@@ -162,8 +162,9 @@ impl Server {
             );
         }
         let Some(uptime) = uptime.filter(|uptime| uptime.written > 0) else { return };
-        self.note_starts(&mut self.uptimes.own.lock(), &uptime.unchecked_starts);
-        self.note_starts(&mut self.uptimes.own.lock(), &starts_after_unknown_runs(node, uptime, &own.unchecked_starts));
+        let mut starts = starts_after_unknown_runs(node, uptime, &own.unchecked_starts);
+        starts.extend(&uptime.unchecked_starts);
+        self.note_starts(&mut self.uptimes.own.lock(), &starts);
         if uptime.given_up != 0 && self.directory.rows().state(uptime.given_up) == MemberState::Leaving {
             self.uptimes.give_up(uptime.given_up);
         }
