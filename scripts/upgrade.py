@@ -166,6 +166,16 @@ def scrub(cluster: Cluster, label: str) -> None:
     print(f"{label}: the replicas of all {SHARDS} shards are equal", flush=True)
 
 
+def check_who_answers(cluster: Cluster) -> None:
+    """Fails unless a newer program that is given an older node's address gets the status from a newer node."""
+    nodes = sorted(NODES, key=lambda node: newest_format(cluster.programs[node]))
+    older, newer = cluster.programs[nodes[0]], cluster.programs[nodes[-1]]
+    if newest_format(newer) > max(newest_format(older), 3):
+        status = json.loads(run([newer, "cluster", "status", "--json", "--address", cluster.peer[nodes[0]]]))
+        if cluster.programs[status["answered_by"]] != newer:
+            raise RuntimeError(f"an older node has answered: {status}")
+
+
 async def roll(cluster: Cluster, program: str, label: str, kills: bool) -> None:
     """Replaces the program of one node after the other. With `kills`, another node dies after each of them."""
     for node in NODES:
@@ -177,6 +187,7 @@ async def roll(cluster: Cluster, program: str, label: str, kills: bool) -> None:
         await asyncio.sleep(CALM)
         if node != NODES[-1]:
             await asyncio.to_thread(scrub, cluster, label)
+            await asyncio.to_thread(check_who_answers, cluster)
         if kills:
             victim = random.choice([other for other in NODES if other != node])
             await asyncio.to_thread(cluster.kill, victim)

@@ -18,9 +18,9 @@ use statemachine::archive::{
     VerifyArchiveResponse,
 };
 
-use super::cluster::refusal;
 use super::confirm::Confirm;
 use super::connection::Connection;
+use super::nodes::refusal;
 
 /// A call may read and write a whole file, and the storage gets five minutes for each request.
 const CALL_TIMEOUT: Duration = Duration::from_secs(20 * 60);

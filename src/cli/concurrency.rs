@@ -15,9 +15,9 @@ use statemachine::concurrency::{
 };
 use statemachine::time::{timestamp, SECOND};
 
-use super::cluster::refusal;
 use super::config::identity;
 use super::connection::Connection;
+use super::nodes::refusal;
 use super::table::table;
 
 /// Longer than the server's own timeout, whose error says more.

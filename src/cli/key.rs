@@ -16,7 +16,7 @@ use serde_json::{json, Value};
 use tonic::transport::Channel;
 use tonic::Code;
 
-use super::cluster::{refusal, Nodes};
+use super::nodes::{refusal, Nodes};
 use super::print;
 
 #[derive(clap::Args)]

@@ -31,6 +31,7 @@ mod key;
 mod migration;
 mod namespace;
 mod nexus;
+mod nodes;
 mod options;
 mod quarantine;
 mod server;

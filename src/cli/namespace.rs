@@ -8,7 +8,7 @@ use proto::everstep::state::v1::NamespaceLimits;
 use serde_json::json;
 use setting::amount;
 
-use super::cluster::{refusal, Nodes};
+use super::nodes::{refusal, Nodes};
 
 #[derive(clap::Args)]
 pub(super) struct Args {

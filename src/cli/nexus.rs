@@ -7,7 +7,7 @@ use proto::everstep::nexus::v1::{AllowCallers, Endpoint};
 use serde_json::json;
 use statemachine::nexus::endpoint::{callers_text, name, target_text};
 
-use super::cluster::{refusal, Nodes};
+use super::nodes::{refusal, Nodes};
 use super::table::table;
 
 #[derive(clap::Args)]

@@ -16,8 +16,8 @@ use tokio::time::{sleep, Instant};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use super::cluster::{refusal, Nodes};
 use super::confirm::Confirm;
+use super::nodes::{refusal, Nodes};
 use super::table::table;
 
 /// How long to wait for releases to finish.

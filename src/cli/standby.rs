@@ -16,8 +16,9 @@ use serde_json::{json, Value};
 use statemachine::standby::Stage;
 
 use super::backup::{with_progress, Stored};
-use super::cluster::{refusal, Nodes, UNHEALTHY};
+use super::cluster::UNHEALTHY;
 use super::confirm::Confirm;
+use super::nodes::{refusal, Nodes};
 
 /// A promotion waits for as long as the standby gains on the storage.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(24 * 3600);

@@ -25,7 +25,7 @@ pub use everstep_base::clock::now;
 pub use health::alarms::Alarms;
 pub use health::only_copy::wait_for_only_copy;
 pub use health::problems::{problems, removed_with_writes, NodeState, VOTERS_MIN};
-pub use health::status::{has_all_shards, NodeMetadata};
+pub use health::status::{has_all_shards, upgraded_nodes, NodeMetadata};
 pub use health::survival;
 pub use membership::balance::balance;
 pub use membership::bootstrap::{bootstrap, Bootstrap, BootstrapError};

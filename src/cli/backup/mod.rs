@@ -17,8 +17,8 @@ use serde_json::json;
 use setting::amount;
 use statemachine::rfc3339;
 
-use super::cluster::Nodes;
 use super::confirm::Confirm;
+use super::nodes::Nodes;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 const RATE_MIN: u64 = 1 << 10;

@@ -7,7 +7,7 @@ use chrono::{SecondsFormat, Utc};
 use everstep_base::config::duration;
 use proto::everstep::admin::v1::ReadAuditRequest;
 
-use super::Nodes;
+use crate::nodes::Nodes;
 
 #[derive(clap::Args)]
 pub(super) struct Audit {

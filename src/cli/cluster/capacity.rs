@@ -13,7 +13,7 @@ use serde_json::json;
 use statemachine::state;
 
 use super::change::{report, wait, Waiting};
-use super::Nodes;
+use crate::nodes::Nodes;
 
 /// Time after which every node that works has applied a change.
 const LAG_MAX: Duration = Duration::from_secs(10);

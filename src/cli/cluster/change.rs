@@ -11,8 +11,8 @@ use proto::everstep::admin::v1::{ClusterStatusResponse, ShardStatus};
 use statemachine::state::MemberState;
 use tonic::{Response, Status};
 
-use super::{refusal, Nodes};
 use crate::confirm::Confirm;
+use crate::nodes::{refusal, Nodes};
 
 const STATUS_INTERVAL: Duration = Duration::from_millis(300);
 

@@ -4,8 +4,8 @@ use anyhow::Context;
 use everstep_cluster::removed_with_writes;
 use proto::everstep::admin::v1::DisarmRequest;
 
-use super::{refusal, Nodes};
 use crate::confirm::Confirm;
+use crate::nodes::{refusal, Nodes};
 
 #[derive(clap::Args)]
 pub(super) struct Disarm {

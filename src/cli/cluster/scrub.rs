@@ -17,7 +17,7 @@ use serde_json::json;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use super::{is_of_connection, Nodes};
+use crate::nodes::{is_of_connection, Nodes};
 
 /// Distance from the commit index to the log index at which replicas are compared. Doubled for the next attempt
 /// whenever a replica has already passed that index.

@@ -3,7 +3,7 @@
 use proto::everstep::admin::v1::SealClusterRequest;
 
 use super::change::report;
-use super::Nodes;
+use crate::nodes::Nodes;
 
 #[derive(clap::Args)]
 pub(super) struct Seal {

@@ -10,7 +10,7 @@ use proto::everstep::admin::v1::{ClusterStatusResponse, SetSurvivalRequest};
 use statemachine::state::{Loss, Survival};
 
 use super::change::{report, wait, Waiting};
-use super::Nodes;
+use crate::nodes::Nodes;
 
 #[derive(clap::Args)]
 pub(super) struct Survive {

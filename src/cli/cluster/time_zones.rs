@@ -7,7 +7,8 @@ use everstep_base::output::Output;
 use proto::everstep::admin::v1::{TimeZonesRequest, TimeZonesResponse, UpdateTimeZonesRequest};
 use serde_json::json;
 
-use super::{refusal, zoneinfo, Nodes};
+use super::zoneinfo;
+use crate::nodes::{refusal, Nodes};
 use crate::table::table;
 
 #[derive(clap::Args)]

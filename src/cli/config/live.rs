@@ -9,8 +9,8 @@ use proto::everstep::admin::v1::{
 use serde_json::json;
 use tonic::Code;
 
-use crate::cluster::{refusal, Nodes};
 use crate::confirm::Confirm;
+use crate::nodes::{refusal, Nodes};
 use crate::table::table;
 
 /// How often a change is planned again because another has come first.

@@ -10,7 +10,7 @@ use statemachine::access::RECOVERED;
 use statemachine::quarantine::describe;
 use statemachine::state::MemberState;
 
-use super::status::backup_of;
+use super::status::{backup_of, upgraded_nodes};
 use super::{divergence, liveness, only_copy, round_trips, survival};
 use crate::{failover, lack_of_room, member_state, wait_for_successor, ReadOnly};
 
@@ -104,6 +104,12 @@ pub fn problems(status: &ClusterStatusResponse) -> Vec<String> {
         problems.push(ReadOnly::AwaitsNodes.explain().into());
     }
     problems.extend(lack_of_room(status));
+    problems.extend(upgraded_nodes(status).next().map(|NodeStatus { node_id, peer_address, .. }| {
+        format!(
+            "node {} runs an older version than node {node_id}, and cannot show its alarms: ask node {node_id}, at {peer_address}",
+            status.answered_by
+        )
+    }));
     // Check redundancy only if nothing else is wrong. A node that is down would otherwise be reported again for every
     // shard.
     if problems.is_empty() {
@@ -353,6 +359,15 @@ mod tests {
         for part in ["entries (4)", "node 1 of another cluster", "member file", "removed node 7"] {
             assert!(found.contains(part), "{part} is not in {found}");
         }
+    }
+
+    #[test]
+    fn an_older_version_cannot_vouch_for_an_upgraded_node() {
+        let mut status = healthy(3);
+        (status.nodes[0].format, status.nodes[1].format, status.nodes[2].format) = (3, 4, 3);
+        let found =
+            [1, 2].map(|answered_by| problems(&ClusterStatusResponse { answered_by, ..status.clone() }).concat());
+        assert!(found[0].starts_with("node 1 runs an older version than node 2") && found[1].is_empty(), "{found:?}");
     }
 
     #[test]

@@ -288,6 +288,12 @@ pub fn has_all_shards(status: &admin::ClusterStatusResponse) -> bool {
     status.shards.iter().map(|shard| shard.slots).sum::<u32>() == u32::from(statemachine::slot::SLOTS)
 }
 
+/// Returns the nodes that know a newer data format than the answering node, which passes on only the fields that it knows.
+pub fn upgraded_nodes(status: &admin::ClusterStatusResponse) -> impl Iterator<Item = &admin::NodeStatus> {
+    let own = status.nodes.iter().find(|node| node.node_id == status.answered_by);
+    status.nodes.iter().filter(move |node| own.is_some_and(|own| node.format > own.format))
+}
+
 /// Returns the status of each shard as seen by its leader or, without one, by the replica with the highest term.
 fn shards(nodes: &[admin::NodeStatus], slots: &BTreeMap<u32, (u32, u32)>, rows: &Rows) -> Vec<admin::ShardStatus> {
     let mut views: BTreeMap<u32, Vec<(u64, &admin::ReplicaStatus)>> = BTreeMap::new();
