@@ -29,6 +29,8 @@ pub(super) struct PlanInput {
     pub(super) replaced_by: BTreeMap<u64, u64>,
     /// Current voters by shard.
     pub(super) voters_now: BTreeMap<u32, BTreeSet<u64>>,
+    /// For each shard, the nodes that still vote although a change under way is to take their votes.
+    pub(super) outgoing: BTreeMap<u32, BTreeSet<u64>>,
     /// Current leaders by shard. The planner prefers to move a follower's vote rather than the leader's.
     pub(super) leaders: BTreeMap<u32, u64>,
     /// The number of each data shard's slots, which stands for its load.
@@ -109,6 +111,11 @@ impl PlanInput {
             .collect()
     }
 
+    /// Returns the nodes that can keep their votes if a change is given up, even while they are down.
+    fn outgoing(&self, shard: u32) -> BTreeSet<u64> {
+        self.outgoing.get(&shard).map(|nodes| nodes & &self.eligible).unwrap_or_default()
+    }
+
     fn weight(&self, shard: u32) -> usize {
         self.slots.get(&shard).map_or(1, |slots| *slots as usize)
     }
@@ -151,7 +158,8 @@ pub(super) fn plan(plan_input: &PlanInput) -> BTreeMap<u32, BTreeSet<u64>> {
 }
 
 pub(super) fn voter_count(plan_input: &PlanInput, shard: u32, voters: &BTreeSet<u64>) -> usize {
-    let nodes = &plan_input.eligible & &(&plan_input.up | voters);
+    let mut nodes = &plan_input.eligible & &(&plan_input.up | voters);
+    nodes.extend(plan_input.outgoing(shard));
     let spreads_as_well = || plan_input.can_spread(&nodes, MANY_VOTERS) || !plan_input.can_spread(&nodes, VOTERS);
     let wants_many = match plan_input.survival.goal() {
         Loss::TwoNodes => true,
@@ -181,7 +189,11 @@ fn fill(plan_input: &PlanInput, shard: u32, load: &dyn Fn(u64) -> usize, voters:
     let voter_count = voter_count(plan_input, shard, voters);
     while voters.len() < voter_count {
         let cost = |&node: &u64| (plan_input.flaws(&changed(voters, None, Some(node))), load(node), node);
-        let Some(node) = plan_input.spares(shard, voters).into_iter().min_by_key(cost) else { return };
+        // Three voters of which one is down survive more than two.
+        let fallback = || plan_input.outgoing(shard).difference(voters).copied().min_by_key(cost);
+        let Some(node) = plan_input.spares(shard, voters).into_iter().min_by_key(cost).or_else(fallback) else {
+            return;
+        };
         voters.insert(node);
     }
     while voters.len() > voter_count {

@@ -122,7 +122,11 @@ fn next_op(rows: &Rows, plan_input: &PlanInput, voters: &dyn Fn(u32) -> Option<B
     let overflowing = BTreeSet::from_iter(plan_input.disks.overflowing(rows));
     for (shard, kept) in &mut plan_input.voters_now {
         kept.retain(|node| !overflowing.contains(&(*shard, *node)));
-        kept.extend(&voters_of(&rows.placements[shard]) & &voters(*shard).unwrap_or_default());
+        let (planned, actual) = (voters_of(&rows.placements[shard]), voters(*shard).unwrap_or_default());
+        kept.extend(&planned & &actual);
+        if !rows.is_settled(*shard) {
+            plan_input.outgoing.insert(*shard, &actual - &planned);
+        }
     }
     let mut changes = Vec::from_iter(plan(&plan_input));
     changes.retain(|(shard, voters)| {
@@ -298,6 +302,27 @@ mod tests {
         assert_eq!(next(&rows, &[1, 2, 3, 5]), Some(place(0, &[1, 2, 5].into(), 1)));
         rows.survival.set_goal(Loss::Zone);
         assert_eq!(next(&rows, &[1, 2, 3, 5]), None);
+    }
+
+    #[test]
+    fn a_move_whose_two_nodes_are_down_goes_back_to_the_old_voters() {
+        for (goal, count) in [(Loss::Node, 3), (Loss::TwoNodes, 5)] {
+            let (previous, voters) = (Vec::from_iter(1..=count), Vec::from_iter(2..=count + 1));
+            let moving = Placement { voters, previous, version: 1, ..Placement::default() };
+            let mut rows = Rows {
+                nodes: (1..=count + 1).collect(),
+                ranges: statemachine::split::layout::ranges(1, []),
+                placements: [0, 1].map(|shard| (shard, Placement { shard, ..moving.clone() })).into(),
+                ..Rows::default()
+            };
+            rows.survival.set_goal(goal);
+            let (old, input) =
+                (BTreeSet::from_iter(1..=count), rows.plan_input(BTreeMap::new(), (2..=count).collect()));
+            for dead in [BTreeSet::new(), [1].into()] {
+                let next = next_op(&rows, &PlanInput { dead, ..input.clone() }, &|_| Some(old.clone()));
+                assert_eq!(next, Some(place(0, &old, 1)));
+            }
+        }
     }
 
     #[test]

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use super::failover;
 use super::growth::{add_nodes, ask_for_shards, come_to_rest, cut_off};
 use super::mishaps::backup_catches_up;
-use crate::faults::{self, BucketFault, Fault};
+use crate::faults::{self, BucketFault, DiskFault, Fault};
 use crate::load::{self, Load};
 use crate::machines::{self, data_dir, exit_of};
 use crate::operator::{admin, bring_up, eventually, seconds, status, within};
@@ -305,6 +305,28 @@ pub async fn successor_fails() {
     require(is_kept, "safety", || format!("the voters are {:?}: {:?}", status.shards[1].voters, problems(&status)));
     faults::heal();
     site.nodes.retain(|node| *node != old);
+    come_to_rest(&site).await;
+}
+
+/// A spare node fails while it takes the vote of a dead one. The shard must keep its three voters.
+pub async fn repair_is_interrupted() {
+    let mut site = Site::new(1..=3, None).with_one_shard();
+    come_to_rest(&site).await;
+    add_nodes(&mut site, 1).await;
+    come_to_rest(&site).await;
+    let shard = async || Ok::<_, String>(status(1).await?.shards.swap_remove(1));
+    faults::inject([Fault::Killed(3), Fault::Disk(4, DiskFault::Slow(3000))]).await;
+    eventually(330, "progress", async || {
+        let shard = shard().await?;
+        let is_moving = shard.target.contains(&4) && !shard.voters.contains(&4);
+        is_moving.then_some(()).ok_or_else(|| "no move is under way".to_owned())
+    })
+    .await;
+    faults::inject([Fault::Killed(4)]).await;
+    seconds(10).await;
+    let voters = shard().await.map(|shard| shard.voters);
+    require(voters == Ok(vec![1, 2, 3]), "safety", || format!("the voters are {voters:?}"));
+    faults::heal();
     come_to_rest(&site).await;
 }
 
