@@ -99,6 +99,7 @@ pub async fn bootstrap(server: &Arc<Server>, plan: &Bootstrap) -> Result<(), Boo
         server.tasks.spawn("member file", member_file::keep(server.clone(), path));
     }
     // The admission check must finish before any local replica can vote.
+    let greeted = other_addresses(server, plan);
     let plan = &check_admission(server, plan, earlier).await?;
     if !plan.join.is_empty() && !origin::has_joined(server).await? {
         let joined = ask_to_join(server, plan, &plan.join).await?;
@@ -129,6 +130,11 @@ pub async fn bootstrap(server: &Arc<Server>, plan: &Bootstrap) -> Result<(), Boo
     };
     check(&cluster, plan)?;
     origin::learn_uuid(server, plan, &cluster).await?;
+    // A member that only the system shard names may go on as a recovered cluster.
+    server.directory.update_peers();
+    if other_addresses(server, plan).iter().any(|address| !greeted.contains(address)) {
+        check_admission_again(server, plan).await?;
+    }
     start_data_shards(server, plan).await?;
     server.tasks.spawn("replicas", replicas::keep(server.clone()));
     put_node(server, plan).await?;
