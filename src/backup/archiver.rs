@@ -5,7 +5,6 @@
 //! objects. The loops fail and retry independently, so that a slow or failing snapshot upload does not delay the log
 //! copy until the nodes have purged the entries. A third loop looks for lost objects.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -54,7 +53,6 @@ struct Archiver {
     server: Arc<Server>,
     /// For each failing `Part`: its latest error, and when its failure was last logged.
     failures: Mutex<[Option<(String, Instant)>; 3]>,
-    went_back: AtomicBool,
     needs_snapshots: Notify,
     /// When the next storage listing is due. Locked while snapshots are copied, because a concurrent listing would miss
     /// their newest files.
@@ -65,9 +63,9 @@ struct Archiver {
 #[boxed]
 pub async fn archive(settings: Backup, storage: Arc<Storage>, source: Source, server: Arc<Server>) {
     metrics::gauge!("everstep_backup_time").set(0);
-    let (failures, went_back, needs_snapshots) = Default::default();
+    let (failures, needs_snapshots) = Default::default();
     let next_listing = tokio::sync::Mutex::new(Instant::now());
-    let archiver = Archiver { settings, storage, source, server, failures, went_back, needs_snapshots, next_listing };
+    let archiver = Archiver { settings, storage, source, server, failures, needs_snapshots, next_listing };
     let directory = &archiver.server.directory;
     let is_in_charge =
         || directory.leads(SYSTEM_SHARD) && matches!(directory.read_only(), None | Some(ReadOnly::Sealed));
@@ -206,10 +204,12 @@ impl Archiver {
 
     /// Publishes the backup's status and metrics after an attempt to copy logs or snapshots.
     fn report(&self, copies: Option<&Copies>, part: Part, outcome: anyhow::Result<()>) {
-        if matches!(part, Part::Logs) {
-            self.went_back.store(outcome.as_ref().is_err_and(|error| error.is::<WentBack>()), Ordering::Relaxed);
-        }
-        let went_back = self.went_back.load(Ordering::Relaxed);
+        // Only a copy of the logs shows that the cluster has all that the backup has.
+        let went_back = match (&outcome, part) {
+            (Ok(()), Part::Logs) => false,
+            (Err(error), _) if error.is::<WentBack>() => true,
+            _ => self.server.backup_status().is_some_and(|before| before.went_back),
+        };
         let mut status = BackupStatus { went_back, error: self.note_outcome(part, outcome), ..BackupStatus::default() };
         if let Some(copies) = copies {
             for Gap { shard, entries } in copies.take_gaps() {

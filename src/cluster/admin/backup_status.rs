@@ -6,6 +6,11 @@ use proto::everstep::admin::v1::{BackupStatus, NodeStatus};
 
 use crate::{Server, SYSTEM_SHARD};
 
+/// Returns false for the status of a node that knows of no attempt to continue the backup since its start.
+pub(crate) fn is_reported(status: &BackupStatus) -> bool {
+    *status != BackupStatus::default()
+}
+
 impl Server {
     /// Makes this node retain log entries for backups. Must be called before the node's shards start.
     pub fn hold_logs(&self, options: LogHoldOptions) {
@@ -27,7 +32,7 @@ impl Server {
             || self.backup_status().is_some_and(|status| (status.splits as usize) < self.directory.rows().splits.len())
     }
 
-    pub(crate) fn backup_status(&self) -> Option<BackupStatus> {
+    pub fn backup_status(&self) -> Option<BackupStatus> {
         self.backup.lock().clone()
     }
 
@@ -35,8 +40,9 @@ impl Server {
     pub(crate) fn follow_backup(&self, others: &[NodeStatus]) {
         others.iter().filter_map(|node| node.backup.as_ref()).for_each(|backup| self.release_logs(backup));
         let leader = others.iter().find(|node| Some(node.node_id) == self.directory.leader_of(SYSTEM_SHARD));
-        if let (Some(own), Some(its)) = (&mut *self.backup.lock(), leader.and_then(|node| node.backup.as_ref())) {
-            (own.error, own.went_back) = (its.error.clone(), its.went_back);
+        let reported = leader.and_then(|node| node.backup.as_ref()).filter(|its| is_reported(its));
+        if let (Some(own), Some(its)) = (&mut *self.backup.lock(), reported) {
+            (own.time, own.error, own.went_back) = (its.time, its.error.clone(), its.went_back);
         }
     }
 

@@ -2,7 +2,7 @@
 
 pub(crate) mod access;
 pub(crate) mod backup_source;
-mod backup_status;
+pub(crate) mod backup_status;
 mod capacity;
 mod digests;
 pub mod failover;

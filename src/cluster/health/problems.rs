@@ -12,6 +12,7 @@ use statemachine::state::MemberState;
 
 use super::status::{backup_of, upgraded_nodes};
 use super::{divergence, liveness, only_copy, round_trips, survival};
+use crate::admin::backup_status::is_reported;
 use crate::{failover, lack_of_room, member_state, wait_for_successor, ReadOnly};
 
 /// Minimum number of voters with which a shard survives the loss of one voter.
@@ -218,7 +219,13 @@ fn unfenced_primary(status: &ClusterStatusResponse) -> Option<String> {
 
 fn lost_writes(status: &ClusterStatusResponse) -> Option<String> {
     let backup = backup_of(status)?;
-    backup.went_back.then(|| format!("the backup has writes that the cluster lacks: {}", backup.error))
+    let is_running = !status.frozen && !status.awaits_nodes && failover::following(status).is_none();
+    match backup.went_back {
+        true => Some(format!("the backup has writes that the cluster lacks: {}", backup.error)),
+        false => {
+            (is_running && !is_reported(backup)).then(|| "the backup has not been compared with the cluster yet".into())
+        }
+    }
 }
 
 /// Lists the broken links between nodes that answer.
@@ -293,7 +300,7 @@ pub(crate) fn shard_name(shard: u32) -> String {
 
 #[cfg(test)]
 mod tests {
-    use proto::everstep::admin::v1::{FollowerStatus, RoundTrip, ShardReplica};
+    use proto::everstep::admin::v1::{BackupStatus, FollowerStatus, RoundTrip, ShardReplica};
     use statemachine::standby::Stage;
 
     use super::*;
@@ -359,6 +366,16 @@ mod tests {
         for part in ["entries (4)", "node 1 of another cluster", "member file", "removed node 7"] {
             assert!(found.contains(part), "{part} is not in {found}");
         }
+    }
+
+    #[test]
+    fn a_backup_that_may_have_later_writes_is_a_problem() {
+        let found = |(time, went_back, frozen)| {
+            let mut status = ClusterStatusResponse { frozen, ..healthy(3) };
+            status.nodes[0].backup = Some(BackupStatus { time, went_back, ..Default::default() });
+            problems(&status).len()
+        };
+        assert_eq!([(0, false, false), (0, false, true), (9, false, false), (9, true, false)].map(found), [1, 0, 0, 1]);
     }
 
     #[test]

@@ -29,7 +29,8 @@ fn slow_disks_on_all_nodes_end_none() {
 }
 
 #[test]
-fn a_failing_backup_stays_visible_after_an_election() {
+fn a_failing_backup_is_visible_after_a_start_and_an_election() {
+    passes(&["927"], "faults");
     passes(&["955"], "faults");
 }
 
@@ -90,6 +91,7 @@ fn the_last_pod_starts_beside_removed_ones() {
 fn nodes_that_a_recovery_gives_up_do_not_write() {
     passes(&["49"], "recoveries");
     passes(&["36"], "recoveries");
+    passes(&["926"], "recoveries");
 }
 
 #[test]
@@ -171,8 +173,9 @@ fn a_node_with_the_only_copy_does_not_leave_in_silence() {
 }
 
 #[test]
-fn a_replaced_node_keeps_its_votes_while_its_successor_is_down() {
+fn a_node_keeps_its_votes_while_its_successor_is_down() {
     passes(&["1000314"], "faults");
+    passes(&["1001514"], "faults");
 }
 
 #[test]

@@ -55,7 +55,7 @@ pub(super) async fn ask_for_shards(site: &Site, shards: u32) {
     eventually(90, "progress", async || ask().await.map_err(|error| error.message().to_owned())).await;
 }
 
-async fn set_replicas(at: &[u64], replicas: Replicas) {
+pub(super) async fn set_replicas(at: &[u64], replicas: Replicas) {
     world::note(format!("the operator wants replicas on {replicas:?}"));
     let ask = async || within(20, admin(pick(at)).set_replicas(SetReplicasRequest { replicas: replicas.into() })).await;
     eventually(60, "progress", async || ask().await.map_err(|error| error.message().to_owned())).await;

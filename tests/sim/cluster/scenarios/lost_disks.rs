@@ -2,14 +2,16 @@
 
 use std::time::Duration;
 
-use everstep_cluster::Recovery;
+use everstep_cluster::{problems, Recovery};
 use everstep_storage::truncated;
 use futures::future::join_all;
 use proto::everstep::admin::v1::RemoveNodeRequest;
+use statemachine::state::Replicas;
 use tokio::time::{sleep, timeout};
 
 use super::growth;
-use crate::faults::Fault;
+use super::mishaps::backup_catches_up;
+use crate::faults::{BucketFault, Fault};
 use crate::load::{self, Load};
 use crate::machines::{self, data_dir, exit_of};
 use crate::operator::{self, bring_up, seconds, serving};
@@ -245,6 +247,51 @@ pub async fn recovered_first_node() {
     bring_up(&site).await;
     growth::begin_splits(&site).await;
     growth::come_to_rest(&site).await;
+}
+
+/// The cluster is recovered from a node that no founder's configuration names. Then the founders start again.
+pub async fn founders_start_beside_a_recovered_member() {
+    let mut site = Site::new(1..=3, None).with_one_shard();
+    bring_up(&site).await;
+    growth::set_replicas(&site.nodes, Replicas::All).await;
+    growth::add_nodes(&mut site, 1).await;
+    growth::come_to_rest(&site).await;
+    faults::inject([1, 2, 3, 4].map(faults::crash)).await;
+    faults::heal();
+    let founders = Vec::from_iter(site.nodes.drain(..3));
+    let recovery = Recovery::open(&data_dir(4), 4, &site.config(4).cluster_id).expect("it is stopped");
+    recovery.plan(Vec::new()).and_then(|plan| recovery.run(plan)).expect("it has all shards");
+    world::count("recoveries");
+    bring_up(&site).await;
+    site.nodes = founders;
+    site.start_all().await;
+    for _ in 0..50 {
+        let serving = serving(&site.nodes).await;
+        require(serving.is_empty(), "safety", || format!("{serving:?} serve beside their recovered cluster"));
+        sleep(Duration::from_millis(200)).await;
+    }
+    let is_refused = site.nodes.iter().any(|node| exit_of(*node).is_some_and(|why| why.contains("recovered cluster")));
+    require(is_refused, "safety", || "no founder says why it does not serve".into());
+}
+
+/// All disks return to images that are older than the backup, whose bucket is slow. The status must never be without a problem.
+pub async fn older_than_the_backup() {
+    let (site, image) = (Site::new(1..=3, Some(1)).with_one_shard(), |node| data_dir(node).with_extension("image"));
+    bring_up(&site).await;
+    (1..=3).for_each(|node| machines::copy_at_rest(&data_dir(node), &image(node)));
+    load::start_order(client(1), "forgotten", "nobody").await.expect("all nodes work");
+    backup_catches_up().await;
+    faults::inject([1, 2, 3].map(Fault::PoweredOff)).await;
+    faults::heal();
+    (1..=3).for_each(|node| machines::copy(&image(node), &data_dir(node)));
+    faults::inject([1, 2, 3].map(|node| Fault::Bucket(node, BucketFault::Slow(1100)))).await;
+    site.start_all().await;
+    operator::eventually(90, "progress", async || {
+        let said = problems(&operator::status(1).await?).concat();
+        require(!said.is_empty(), "safety", || "the status has no problem, although writes are lost".into());
+        said.contains("the backup has writes").then_some(()).ok_or(said)
+    })
+    .await;
 }
 
 /// One disk returns to an older image, which Raft cannot survive. The nodes that go on must be equal, and writes may be
