@@ -21,6 +21,8 @@ pub(super) struct PlanInput {
     pub(super) eligible: BTreeSet<u64>,
     /// Nodes that are up. Only these become new voters.
     pub(super) up: BTreeSet<u64>,
+    /// Nodes that are not up, but may only be paused or restarting.
+    pub(super) just_down: BTreeSet<u64>,
     /// Nodes that have been down for so long that others should take their votes.
     pub(super) dead: BTreeSet<u64>,
     pub(super) locations: Locations,
@@ -87,9 +89,10 @@ impl PlanInput {
         known + if self.is_about_locations() { 0 } else { self.locations.unknown(nodes) } >= count
     }
 
-    /// Returns whether a change takes the vote of a leaving node that is up, and weakens the shard because other nodes are down.
+    /// Returns whether a change takes the vote of a leaving node that has not stopped, and weakens the shard because other nodes are down.
     pub(super) fn lacks_successor(&self, before: &BTreeSet<u64>, after: &BTreeSet<u64>) -> bool {
-        let is_leaving = |node: &u64| self.up.contains(node) && !self.eligible.contains(node);
+        let is_leaving =
+            |node: &u64| (self.up.contains(node) || self.just_down.contains(node)) && !self.eligible.contains(node);
         if !before.difference(after).any(is_leaving) || self.eligible.is_subset(&self.up) {
             return false;
         }
@@ -202,6 +205,11 @@ fn fill(plan_input: &PlanInput, shard: u32, load: &dyn Fn(u64) -> usize, voters:
             (plan_input.up.contains(&node), flaws, plan_input.leads(shard, node), Reverse((load(node), node)))
         };
         let Some(node) = voters.iter().copied().min_by_key(cost) else { return };
+        // While the fifth node is down, four copies still outlast the loss of two.
+        let awaits_fifth = plan_input.survival.goal() == Loss::TwoNodes && plan_input.eligible.len() >= MANY_VOTERS;
+        if awaits_fifth && voters.len() < MANY_VOTERS && plan_input.up.contains(&node) {
+            return;
+        }
         voters.remove(&node);
     }
 }
@@ -328,6 +336,16 @@ mod tests {
         assert_eq!(planned[&0], BTreeSet::from([1, 2, 3]), "of four that could vote, three are as good");
         assert!(planned.values().all(|voters| !voters.contains(&4)));
         assert!(planned[&1].contains(&5) || planned[&2].contains(&5), "{planned:?}");
+    }
+
+    #[test]
+    fn a_shard_that_needs_five_voters_keeps_four_while_the_fifth_node_is_down() {
+        let mut now = plan_input(&[1, 2, 3, 4, 5], &[&[1, 2, 3, 4, 6]]);
+        now.survival.set_goal(Loss::TwoNodes);
+        now.up.remove(&5);
+        assert_eq!(voters(&plan(&now)), [[1, 2, 3, 4]]);
+        now.eligible.remove(&5);
+        assert_eq!(plan(&now)[&0].len(), 3);
     }
 
     /// Returns a cluster that began on its first three nodes.

@@ -23,6 +23,8 @@ use crate::{Server, Target, SYSTEM_SHARD};
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A disk that stays full for longer than a compaction does not heal by waiting, as a node that restarts does.
 const REPLACE_FULL_AFTER: Duration = Duration::from_secs(30);
+/// A leaving node that has been down for so long counts as stopped by the operator.
+const STOPPED_AFTER: Duration = Duration::from_secs(30);
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
@@ -94,6 +96,7 @@ fn next(server: &Server, rows: &Rows, status: &ClusterStatusResponse) -> Option<
     let full = &down_for(REPLACE_FULL_AFTER) & &liveness::full(status);
     let (up, down) = (server.up_nodes(), &down_for(server.metadata.placement.replace_after) | &full);
     let input = PlanInput {
+        just_down: &(&rows.nodes - &up) - &(&down | &down_for(STOPPED_AFTER)),
         dead: &down - &up,
         disks: pacing::Disks::of(rows, status),
         log_holders: log_holders::steady(rows, status),
@@ -299,6 +302,8 @@ mod tests {
         };
         assert_eq!(next(&rows, &[1, 2, 3]), None);
         assert_eq!(next(&rows, &[1, 2]), Some(place(0, &[1, 2].into(), 1)));
+        let paused = PlanInput { just_down: [3].into(), ..rows.plan_input(BTreeMap::new(), [1, 2].into()) };
+        assert_eq!(next_op(&rows, &paused, &|_| None), None);
         assert_eq!(next(&rows, &[1, 2, 3, 5]), Some(place(0, &[1, 2, 5].into(), 1)));
         rows.survival.set_goal(Loss::Zone);
         assert_eq!(next(&rows, &[1, 2, 3, 5]), None);
