@@ -121,6 +121,11 @@ fn may_be_ours(own: &ThisNode<'_>, answer: &GreetResponse) -> bool {
     own.origin.uuid.is_none() && other.uuid.is_some()
 }
 
+/// Returns whether an answer matters even if it comes from an address that no member has.
+pub(super) fn counts_anywhere(own: &ThisNode<'_>, answer: &GreetResponse) -> bool {
+    may_be_ours(own, answer) || member_state(&answer.state) == MemberState::Removed
+}
+
 /// Returns a refusal if this node cannot start because the given nodes belong to another cluster.
 fn refuse_other_clusters(own: &ThisNode<'_>, others: &[&GreetResponse]) -> Option<Admission> {
     let first = others.first()?;
@@ -211,11 +216,11 @@ fn lacks_majority(own: &ThisNode<'_>, others: &BTreeSet<u64>) -> Option<String> 
     if is_majority(own.nodes.saturating_sub(others.len()), own.nodes) {
         return None;
     }
-    let (named, cluster_id) = (list(others), own.cluster_id);
     Some(format!(
-        "the data directory belongs to another cluster than that of the nodes {named}, although both are named \
-         `{cluster_id}`: to join their cluster, move this node's data_dir aside, or to keep its data, remove them from its `peers` \
-         or `join`. Only if this node was restored from a backup to take their place, stop them and move their data_dir aside"
+        "the data directory belongs to another cluster than that of the nodes {}: to keep its data, remove them from this node's \
+         `peers` or `join`; to join their cluster, move its data_dir aside. Only if this node was restored from a backup to take \
+         their place, stop them and move their data_dir aside",
+        list(others)
     ))
 }
 

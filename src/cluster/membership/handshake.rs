@@ -50,22 +50,26 @@ pub(super) async fn greet_and<T>(
     decide: impl FnOnce(&ThisNode<'_>, &[GreetResponse]) -> T,
 ) -> T {
     let answers = join_all(addresses.iter().map(|address| ask_again(address, server))).await;
-    let answers: Vec<_> = answers.into_iter().flatten().collect();
-    answers.iter().for_each(|answer| {
-        server.note_uptime_from(&answer.origin, answer.node_id, answer.started, answer.uptime.as_ref())
-    });
+    let members = server.directory.peers.addresses().of_members();
     let own = ThisNode {
         node_id: server.directory.this_node(),
         cluster_id,
         incarnation: &server.metadata.incarnation,
         started: server.metadata.started,
         origin: &server.directory.peers.identity().origin(),
-        nodes: server.directory.peers.addresses().count() + 1,
+        nodes: 1 + if members.is_empty() { server.directory.peers.addresses().count() } else { members.len() },
     };
-    if admission::given_up(&own, &answers).is_some() {
+    let mut relevant = Vec::new();
+    for (address, answer) in addresses.iter().zip(answers).filter_map(|(address, it)| Some((address, it?))) {
+        server.note_uptime_from(&answer.origin, answer.node_id, answer.started, answer.uptime.as_ref());
+        // `peers` and `join` may still name removed nodes, whose machines have found another use.
+        let is_of_member = members.is_empty() || members.iter().any(|its| its.contains(address));
+        relevant.extend((is_of_member || admission::counts_anywhere(&own, &answer)).then_some(answer));
+    }
+    if admission::given_up(&own, &relevant).is_some() {
         superseded::record_given_up(server).await;
     }
-    decide(&own, &answers)
+    decide(&own, &relevant)
 }
 
 /// Result of a greeting.

@@ -79,6 +79,12 @@ impl NodeAddresses {
         self.0.values().flat_map(KnownAddresses::in_order).cloned().collect()
     }
 
+    /// Returns the addresses of each other member, as far as the system shard has named them.
+    pub(crate) fn of_members(&self) -> Vec<Vec<String>> {
+        let members = self.0.values().filter(|known| known.stored.is_some());
+        members.map(|known| known.in_order().into_iter().cloned().collect()).collect()
+    }
+
     /// Returns the number of nodes named by the configuration or the system shard.
     pub(crate) fn count(&self) -> usize {
         self.0.values().filter(|known| known.configured.is_some() || known.stored.is_some()).count()
