@@ -450,8 +450,8 @@ impl Backend {
                 Some(fence) => fence.give_up_lease().await?,
                 None => anyhow::ensure!(
                     config.backup.break_lease,
-                    "backup.storage is missing, but standbys rely on this cluster's lease there. To give it up, first restart all \
-                     nodes with that storage and `backup.lease = false`. If the storage cannot be reached, stop all standbys, make \
+                    "backup.storage is missing, but standbys rely on this cluster's lease there: copy [backup] from another node. To give \
+                     the lease up, first restart all nodes with that storage and `backup.lease = false`. If the storage cannot be reached, stop all standbys, make \
                      sure that none was promoted, and set `backup.break_lease = true`"
                 ),
             }

@@ -47,12 +47,14 @@ pub enum Note {
     Uptime,
     /// The surveys of a recovery from several nodes, until this node has done its part. Empty afterwards.
     Recovery,
+    /// The UUIDs of the clusters that this node was recovered from, the latest first.
+    RecoveredFrom,
     /// The ends of this removed node's logs, once its cluster has confirmed that it has them.
     ConfirmedEnds,
 }
 
 impl Note {
-    const ALL: [Self; 15] = [
+    const ALL: [Self; 16] = [
         Self::Founders,
         Self::Started,
         Self::Standby,
@@ -67,6 +69,7 @@ impl Note {
         Self::RestoredBy,
         Self::Uptime,
         Self::Recovery,
+        Self::RecoveredFrom,
         Self::ConfirmedEnds,
     ];
 
@@ -86,6 +89,7 @@ impl Note {
             Self::RestoredBy => "restored-by",
             Self::Uptime => "uptime",
             Self::Recovery => "recovery",
+            Self::RecoveredFrom => "recovered-from",
             Self::ConfirmedEnds => "confirmed-ends",
         }
     }

@@ -16,7 +16,8 @@ use crate::confirm::Confirm;
 const SEALS: &str =
     "From version 0.4.0 on, they are SEALED if they reach the backup storage: for a drill, remove [backup] first.\n";
 const MAY_WRITE: &str =
-    "Keep the lost nodes off: if they run again and cannot reach this one, both sides can accept writes.\n";
+    "Keep the lost nodes off: if they run again and cannot reach this one, both sides can accept writes.\n\
+     Nodes that joined while this one was away are lost too, although they are not named here.\n";
 
 #[derive(clap::Args)]
 pub(super) struct Recover {
@@ -73,7 +74,7 @@ impl Recover {
         );
         let connector = Connector::new(Section::for_peers(&config.peer_tls)?.and_then(|section| section.caller));
         let silent = recovery.require_lost(&plan, &Neighbours::new(&config, connector)).await?;
-        self.require_fenced(&plan.lost, &silent)?;
+        self.require_fenced(&plan.survivors, &silent)?;
         let loss = match is_alone {
             true => warning(node, &plan.lost, &Vec::from_iter(plan.kept.values().map(|kept| kept.last.index))),
             false => warning_for_several(&plan),
@@ -104,10 +105,10 @@ impl Recover {
         ))
     }
 
-    /// Fails unless the operator vouches for each of the `lost` nodes that is `silent`.
-    fn require_fenced(&self, lost: &[u64], silent: &[u64]) -> anyhow::Result<()> {
-        if let Some(other) = self.fenced.iter().find(|node| !lost.contains(node)) {
-            bail!("--fenced names node {other}, which is none of the lost nodes {}", list(lost));
+    /// Fails unless the operator vouches for each of the lost nodes that is `silent`.
+    fn require_fenced(&self, survivors: &[u64], silent: &[u64]) -> anyhow::Result<()> {
+        if let Some(survivor) = self.fenced.iter().find(|node| survivors.contains(node)) {
+            bail!("--fenced names node {survivor}, which is not lost, but a survivor");
         }
         if silent.iter().all(|node| self.fenced.contains(node)) {
             return Ok(());
@@ -186,9 +187,9 @@ mod tests {
             let (config, survey, with, ignore_storage) = Default::default();
             let command =
                 Recover { config, survey, with, ignore_storage, fenced: fenced.into(), confirm: Confirm { yes: true } };
-            command.require_fenced(&[2, 3, 4], &[2, 3]).is_ok()
+            command.require_fenced(&[1], &[2, 3]).is_ok()
         };
-        assert_eq!([&[][..], &[2], &[1, 2, 3], &[3, 2]].map(is_allowed), [false, false, false, true]);
+        assert_eq!([&[][..], &[2], &[1, 2, 3], &[3, 2], &[2, 3, 9]].map(is_allowed), [false, false, false, true, true]);
     }
 
     #[test]

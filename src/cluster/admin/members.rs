@@ -26,7 +26,9 @@ impl AdminService {
         let rows = self.server.directory.rows();
         let member = rows.members.get(&node);
         let origin = self.server.directory.peers.identity().origin();
-        let is_ours = origin.agrees(&Origin::parse(&request.origin));
+        let its_origin = Origin::parse(&request.origin);
+        let is_ours = origin.agrees(&its_origin);
+        let is_lost = !is_ours && its_origin.uuid.is_some_and(|uuid| self.server.recovered_from.contains(&uuid));
         // The status reports a member by itself, but not an earlier node with the same id.
         let has_other_directory =
             |it: &state::Member| !it.incarnation.is_empty() && it.incarnation != request.incarnation;
@@ -57,6 +59,8 @@ impl AdminService {
             hashes.insert(split.parent, last.map_err(|error| Status::unavailable(error.to_string()))?);
         }
         let members = if asked.is_empty() { Vec::new() } else { self.server.directory.peers.nodes() };
+        let state =
+            if is_lost { membership::state_name(state::MemberState::Removed) } else { membership::name(member) };
         Ok(admin::GreetResponse {
             peer_addresses: members.into_iter().map(|member| member.peer_address).collect(),
             hashes: hashes.into_iter().map(|(shard, entries)| (shard, admin::AppliedHashes { entries })).collect(),
@@ -64,7 +68,7 @@ impl AdminService {
             opening: cluster.is_none() && self.server.is_opening(),
             cluster_id: cluster.map(|cluster| cluster.cluster_id.clone()).unwrap_or_default(),
             known: rows.nodes.contains(&node),
-            state: membership::name(member).into(),
+            state: state.into(),
             incarnation: member.map(|member| member.incarnation.clone()).unwrap_or_default(),
             time: everstep_base::clock::wall(),
             node_id: self.server.directory.this_node(),

@@ -85,7 +85,7 @@ pub(crate) fn name(member: Option<&Member>) -> &'static str {
     state_name(member.map_or(MemberState::Active, Member::state))
 }
 
-fn state_name(state: MemberState) -> &'static str {
+pub(crate) fn state_name(state: MemberState) -> &'static str {
     match state {
         MemberState::Unspecified | MemberState::Active => "active",
         MemberState::Joining => "joining",

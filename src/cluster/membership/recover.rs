@@ -29,6 +29,7 @@ use crate::{Server, SYSTEM_SHARD};
 
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 const ROUNDS_PER_WARNING: u64 = 20;
+const RECOVERIES_REMEMBERED: usize = 16;
 const NO_CLUSTER: &str = "the node's data does not contain the cluster: it had not finished joining";
 const HALF_RECOVERED: &str =
     "the node has begun a recovery: start all survivors with that plan, or put back the copies of \
@@ -146,6 +147,11 @@ impl Recovery {
 
     /// Recovers a single survivor, or stores the plan for the next start. Can be repeated after a crash.
     pub fn run(mut self, plan: RecoveryPlan) -> Result<(), BootstrapError> {
+        let mut uuids = recovered_from(&self.data_dir)?;
+        uuids.insert(0, self.survey.uuid.clone());
+        uuids.dedup();
+        uuids.truncate(RECOVERIES_REMEMBERED);
+        identity::Note::RecoveredFrom.write(&self.data_dir, &uuids.join(" "))?;
         if plan.survivors.len() > 1 {
             identity::Note::Recovery.write(&self.data_dir, &plan.encode())?;
         } else {
@@ -162,6 +168,11 @@ impl Recovery {
         }
         Ok(self.stopped.forget_divergence()?)
     }
+}
+
+/// Returns the UUIDs of the clusters that a node was recovered from. Their nodes are given up, also those that it has never heard of.
+pub(crate) fn recovered_from(data_dir: &Path) -> Result<Vec<String>, StoreError> {
+    Ok(identity::Note::RecoveredFrom.read(data_dir)?.unwrap_or_default().split_whitespace().map(String::from).collect())
 }
 
 /// Carries out a stored plan, if there is one. Until all survivors at `addresses` have the same plan, it changes nothing,

@@ -91,7 +91,13 @@ fn the_last_pod_starts_beside_removed_ones() {
 fn nodes_that_a_recovery_gives_up_do_not_write() {
     passes(&["49"], "recoveries");
     passes(&["36"], "recoveries");
+    passes(&["916"], "recoveries");
     passes(&["926"], "recoveries");
+}
+
+#[test]
+fn another_cluster_may_use_the_machines_of_removed_nodes() {
+    passes(&["906"], "additions");
 }
 
 #[test]

@@ -18,7 +18,7 @@ use crate::site::Site;
 use crate::workers::client;
 use crate::world::{self, pick, require};
 
-async fn remove(at: u64, node_id: u64) {
+pub(super) async fn remove(at: u64, node_id: u64) {
     let ask = async || within(20, admin(at).remove_node(RemoveNodeRequest { node_id, ..Default::default() })).await;
     eventually(60, "progress", async || ask().await.map_err(|error| error.message().to_owned())).await;
 }
@@ -291,7 +291,7 @@ pub async fn member_is_forgotten(is_reused: bool) {
     });
 }
 
-/// A node that is replaced while it runs keeps its votes while its replacement is down.
+/// A node that is replaced while it runs keeps its votes while its replacement is down, also across a pause.
 pub async fn successor_fails() {
     let mut site = Site::new(1..=4, None).with_one_shard();
     let voters = come_to_rest(&site).await.shards.swap_remove(1).voters;
@@ -299,7 +299,11 @@ pub async fn successor_fails() {
     let request = ReplaceNodeRequest { node_id: old, replaced_by: new, force: false };
     within(20, admin(old).replace_node(request)).await.expect("all nodes work");
     faults::inject([Fault::Killed(new)]).await;
-    seconds(20).await;
+    seconds(10).await;
+    faults::inject([Fault::Paused(old)]).await;
+    seconds(4).await;
+    faults::heal();
+    seconds(6).await;
     let status = status(voters[1]).await.expect("it runs");
     let is_kept = status.shards[1].voters == voters && problems(&status).concat().contains("keeps the votes");
     require(is_kept, "safety", || format!("the voters are {:?}: {:?}", status.shards[1].voters, problems(&status)));

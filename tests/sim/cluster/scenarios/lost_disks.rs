@@ -13,7 +13,7 @@ use super::growth;
 use super::mishaps::backup_catches_up;
 use crate::faults::{BucketFault, Fault};
 use crate::load::{self, Load};
-use crate::machines::{self, data_dir, exit_of};
+use crate::machines::{self, data_dir, exit_of, Order};
 use crate::operator::{self, bring_up, seconds, serving};
 use crate::site::Site;
 use crate::workers::client;
@@ -256,22 +256,77 @@ pub async fn founders_start_beside_a_recovered_member() {
     growth::set_replicas(&site.nodes, Replicas::All).await;
     growth::add_nodes(&mut site, 1).await;
     growth::come_to_rest(&site).await;
-    faults::inject([1, 2, 3, 4].map(faults::crash)).await;
+    lost_nodes_give_way(site, 4).await;
+}
+
+/// The cluster is recovered from a founder that has never heard of the other members. Then these start again.
+pub async fn unknown_members_start_beside_a_recovered_founder() {
+    let mut site = Site::new(1..=3, None).with_one_shard();
+    growth::come_to_rest(&site).await;
+    faults::inject([Fault::Killed(1)]).await;
+    site.nodes = vec![2, 3, 4, 5, 6];
+    site.start_all().await;
+    for node in [2, 3] {
+        seconds(15).await;
+        super::last_replicas::remove(4, node).await;
+    }
+    seconds(15).await;
+    site.nodes = vec![1, 4, 5, 6];
+    lost_nodes_give_way(site, 1).await;
+}
+
+/// Recovers the cluster from one node, and requires that the others do not serve when they return.
+async fn lost_nodes_give_way(site: Site, survivor: u64) {
+    let lost = Vec::from_iter(site.nodes.iter().copied().filter(|node| *node != survivor));
+    let configs = Vec::from_iter(lost.iter().map(|node| site.config(*node)));
+    faults::inject(site.running().into_iter().map(faults::crash)).await;
     faults::heal();
-    let founders = Vec::from_iter(site.nodes.drain(..3));
-    let recovery = Recovery::open(&data_dir(4), 4, &site.config(4).cluster_id).expect("it is stopped");
+    let mut recovered = site;
+    recovered.nodes = vec![survivor];
+    recovered.forget_founders();
+    let cluster_id = recovered.config(survivor).cluster_id;
+    let recovery = Recovery::open(&data_dir(survivor), survivor, &cluster_id).expect("it is stopped");
     recovery.plan(Vec::new()).and_then(|plan| recovery.run(plan)).expect("it has all shards");
     world::count("recoveries");
-    bring_up(&site).await;
-    site.nodes = founders;
-    site.start_all().await;
+    bring_up(&recovered).await;
+    for config in configs {
+        machines::order(config.node_id, Order::Start(config.into())).await;
+    }
     for _ in 0..50 {
-        let serving = serving(&site.nodes).await;
+        let serving = serving(&lost).await;
         require(serving.is_empty(), "safety", || format!("{serving:?} serve beside their recovered cluster"));
         sleep(Duration::from_millis(200)).await;
     }
-    let is_refused = site.nodes.iter().any(|node| exit_of(*node).is_some_and(|why| why.contains("recovered cluster")));
-    require(is_refused, "safety", || "no founder says why it does not serve".into());
+    let is_refused = lost.iter().any(|node| exit_of(*node).is_some_and(|why| why.contains("recovered cluster")));
+    require(is_refused, "safety", || "no lost node says why it does not serve".into());
+}
+
+/// Two founders are removed, and their machines become another cluster. The members' configurations still name them.
+pub async fn removed_machines_are_reused() {
+    let mut site = Site::new(1..=3, None).with_one_shard();
+    bring_up(&site).await;
+    growth::add_nodes(&mut site, 2).await;
+    let configs = [3, 4, 5].map(|node| site.config(node));
+    for node in [1, 2] {
+        growth::come_to_rest(&site).await;
+        super::last_replicas::remove(3, node).await;
+        site.nodes.retain(|other| *other != node);
+    }
+    growth::come_to_rest(&site).await;
+    seconds(5).await;
+    let other = Site::new(1..=2, None).with_one_shard();
+    for node in [1, 2] {
+        machines::remove(&data_dir(node));
+        machines::order(node, Order::Start(other.config(node).into())).await;
+    }
+    for config in configs {
+        faults::inject([Fault::Terminated(config.node_id)]).await;
+        seconds(10).await;
+        faults::heal();
+        require(serving(&[1, 2]).await == [1, 2], "progress", || "the other cluster does not serve".into());
+        machines::order(config.node_id, Order::Start(config.into())).await;
+        bring_up(&site).await;
+    }
 }
 
 /// All disks return to images that are older than the backup, whose bucket is slow. The status must never be without a problem.

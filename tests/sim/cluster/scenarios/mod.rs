@@ -70,6 +70,8 @@ pub async fn of_seed(seed: u64) {
         5 if seed % 1000 == 955 => mishaps::failing_backup_changes_hands().await,
         5 => mishaps::slow_disks_everywhere().await,
         6 if seed % 1000 == 926 => lost_disks::founders_start_beside_a_recovered_member().await,
+        6 if seed % 1000 == 916 => lost_disks::unknown_members_start_beside_a_recovered_founder().await,
+        6 if seed % 1000 == 906 => lost_disks::removed_machines_are_reused().await,
         7 if seed % 1000 == 927 => lost_disks::older_than_the_backup().await,
         6 if seed % 50 == 46 => lost_disks::emptied_first_node().await,
         6 if seed % 100 == 56 => lost_disks::recovered_first_node().await,
