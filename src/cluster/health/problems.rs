@@ -96,7 +96,7 @@ pub fn problems(status: &ClusterStatusResponse) -> Vec<String> {
         None => format!("{} has no leader", shard_name(shard.shard)),
     }));
     if status.cluster_id.is_empty() {
-        problems.push("the cluster is not bootstrapped yet".into());
+        problems.push("the cluster is not bootstrapped yet, or a recovery waits for other survivors".into());
     }
     if status.successor == RECOVERED {
         problems.push("a recovery has given up these nodes: stop them, or if it was canceled, run `everstep cluster unseal --force`".into());
@@ -105,12 +105,7 @@ pub fn problems(status: &ClusterStatusResponse) -> Vec<String> {
         problems.push(ReadOnly::AwaitsNodes.explain().into());
     }
     problems.extend(lack_of_room(status));
-    problems.extend(upgraded_nodes(status).next().map(|NodeStatus { node_id, peer_address, .. }| {
-        format!(
-            "node {} runs an older version than node {node_id}, and cannot show its alarms: ask node {node_id}, at {peer_address}",
-            status.answered_by
-        )
-    }));
+    problems.extend(hidden_alarms(status));
     // Check redundancy only if nothing else is wrong. A node that is down would otherwise be reported again for every
     // shard.
     if problems.is_empty() {
@@ -139,6 +134,14 @@ pub fn problems(status: &ClusterStatusResponse) -> Vec<String> {
         missed.map(|goal| format!("the cluster misses its goal to survive the loss of {}", survival::describe(goal))),
     );
     problems
+}
+
+fn hidden_alarms(status: &ClusterStatusResponse) -> Option<String> {
+    let NodeStatus { node_id, peer_address, .. } = upgraded_nodes(status).next()?;
+    Some(format!(
+        "node {} runs an older version than node {node_id}, and cannot show its alarms: ask node {node_id}, at {peer_address}",
+        status.answered_by
+    ))
 }
 
 /// Returns why the loss of some node would stop a shard, although all nodes are up.
@@ -454,7 +457,7 @@ mod tests {
             "the disk of node 2 is full",
             "the replica of shard 2 on node 3 has stopped: EIO",
             "the system shard has no leader",
-            "the cluster is not bootstrapped yet",
+            "the cluster is not bootstrapped yet, or a recovery waits for other survivors",
         ];
         assert_eq!(problems(&status), expected);
     }

@@ -321,8 +321,13 @@ async fn wait_for_cluster(
     system: &Arc<Group>,
     plan: &Bootstrap,
 ) -> Result<Arc<state::Cluster>, BootstrapError> {
-    let mut changed = server.directory.row_versions.watch_cluster();
+    let (mut changed, mut greeted) = (server.directory.row_versions.watch_cluster(), Instant::now());
     loop {
+        // The leader may have been starting when this node told it of a new address.
+        if !system.is_leader() && greeted.elapsed() >= INITIALIZE_AFTER {
+            check_admission_again(server, plan).await?;
+            greeted = Instant::now();
+        }
         changed.mark_unchanged();
         let cluster = stored(server)?;
         // Rows from before a recovery may name shards that it has given up.

@@ -68,8 +68,8 @@ fn refuse_lost_peers(node: u64, peers: &BTreeSet<u64>) -> Result<(), BootstrapEr
         return Ok(());
     }
     Err(BootstrapError::Refused(format!(
-        "node {node} was recovered and is a cluster of its own: remove the nodes {} from its `peers`, and keep clients and \
-         workers away from them",
+        "node {node} was recovered: remove the nodes {} from its `peers`. Name other survivors in `join`, and keep clients and \
+         workers away from the lost nodes",
         list(&lost)
     )))
 }

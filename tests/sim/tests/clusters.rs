@@ -83,6 +83,11 @@ fn a_recovered_first_node_restarts() {
 }
 
 #[test]
+fn survivors_find_each_other_at_new_addresses() {
+    passes(&["1000087"], "faults");
+}
+
+#[test]
 fn the_last_pod_starts_beside_removed_ones() {
     passes(&["86"], "removals");
 }

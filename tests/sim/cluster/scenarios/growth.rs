@@ -19,8 +19,9 @@ use super::failover::{self, CLOCK_ERROR};
 use super::mishaps::{backup_catches_up, episode};
 use crate::faults::{self, DiskFault, Fault, LinkFault};
 use crate::load::{self, Load};
-use crate::operator::{admin, bring_up, eventually, seconds, status, within};
-use crate::site::Site;
+use crate::machines::Order;
+use crate::operator::{admin, bring_up, eventually, seconds, serving, status, within};
+use crate::site::{address, Site, PEER_PORT};
 use crate::workers::{client, queue, NAMESPACE};
 use crate::world::{self, percent, pick, require};
 use crate::{checks, machines};
@@ -307,6 +308,30 @@ fn recover_all(site: &Site) -> Vec<Survey> {
         recovery.run(plan).expect("it is written");
     }
     surveys
+}
+
+/// All survivors start at other peer addresses than their rows have.
+pub async fn survivors_move() {
+    let mut site = Site::new(1..=3, None);
+    come_to_rest(&site).await;
+    faults::inject([1, 2, 3].map(faults::crash)).await;
+    faults::heal();
+    site.nodes.pop();
+    site.forget_founders();
+    recover_all(&site);
+    for (node, other) in pick(&[[(1, 2), (2, 1)], [(2, 1), (1, 2)]]) {
+        let mut config = site.config(node);
+        config.listen.peer.set_port(PEER_PORT + 1);
+        config.join = vec![address(other, PEER_PORT + 1)];
+        machines::order(node, Order::Start(config.into())).await;
+        seconds(1).await;
+    }
+    eventually(30, "progress", async || {
+        let serving = serving(&site.nodes).await;
+        (serving == site.nodes).then_some(()).ok_or_else(|| format!("only {serving:?} serve"))
+    })
+    .await;
+    require(failover::writes(&site).await, "progress", || "the recovered cluster takes no start".into());
 }
 
 pub async fn recovered_from_several_nodes(are_pods: bool) {
