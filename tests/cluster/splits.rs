@@ -31,7 +31,9 @@ async fn splits_are_rehearsed_made_and_canceled() {
     assert_eq!(shards_at_rest().await, 3);
     let rehearsed = cluster("shards 4 --dry-run").await.expect("it is possible");
     assert_eq!(shards_at_rest().await, 3);
-    assert_eq!(cluster("shards 4").await.expect("it is done")["splits"], rehearsed["splits"]);
+    let (split, scrubbed) = tokio::join!(cluster("shards 4"), cluster("scrub"));
+    assert_eq!(split.expect("it is done")["splits"], rehearsed["splits"]);
+    assert_eq!(scrubbed.expect("a scrub follows the split")["equal"], true);
     assert_eq!(shards_at_rest().await, 4);
     assert!(cluster("shards 2").await.expect_err("it is refused").contains("cannot be merged"));
 

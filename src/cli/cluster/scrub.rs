@@ -12,7 +12,7 @@ use anyhow::{bail, ensure};
 use everstep_base::output::Output;
 use futures::future::join_all;
 use proto::everstep::admin::v1::admin_client::AdminClient;
-use proto::everstep::admin::v1::{ShardDigestsRequest, ShardStatus};
+use proto::everstep::admin::v1::{ClusterStatusResponse, ShardDigestsRequest, ShardStatus};
 use serde_json::json;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
@@ -23,6 +23,8 @@ use crate::nodes::{is_of_connection, Nodes};
 /// whenever a replica has already passed that index.
 const AHEAD: u64 = 32;
 const TRIES_MAX: u32 = 12;
+/// How often a comparison is repeated because the shard was moved or split meanwhile.
+const REPEATS_MAX: u32 = 5;
 /// Maximum time for reading all rows of a replica.
 const READ_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 /// How much earlier the followers are asked than the leader. Once asked, the leader fills the log up to the comparison
@@ -47,25 +49,31 @@ impl Scrub {
             !status.frozen && !status.awaits_nodes,
             "a restored cluster that only answers reads cannot be scrubbed"
         );
-        let mut unread = BTreeSet::new();
-        for shard in &status.shards {
+        let (mut scrubbed, mut unread, mut repeats) = (BTreeSet::new(), BTreeSet::new(), 0);
+        loop {
             let started = Instant::now();
-            // Reading the previous shard may have taken hours, so this shard's leader and commit index are read again.
+            // Reading the previous shard may have taken hours, so the shards, leaders and commit indexes are read again.
             let latest = self.nodes.status().await?;
-            let Some(shard) = latest.shards.iter().find(|latest| latest.shard == shard.shard) else {
-                bail!("shard {} was split meanwhile: run the command again", shard.shard);
-            };
-            let mut clients = BTreeMap::from_iter(self.nodes.all_within(READ_TIMEOUT).await?);
-            clients.retain(|node, _| shard.shard == 0 || !latest.replicas_on_voters || shard.voters.contains(node));
+            let Some(shard) = latest.shards.iter().find(|shard| !scrubbed.contains(&shard.shard)) else { break };
+            let (nodes, mut clients) =
+                (holders(&latest, shard.shard), BTreeMap::from_iter(self.nodes.all_within(READ_TIMEOUT).await?));
+            clients.retain(|node, _| nodes.contains(node));
             // A frozen node costs a timeout, so one that was not read is asked again only once it is up.
             unread.retain(|id| !latest.nodes.iter().any(|node| node.node_id == *id && node.up));
             let found = compare(shard, &clients, &unread).await?;
+            let may_repeat = repeats < REPEATS_MAX && found.values().any(Result::is_err) && !differ(&found);
+            if may_repeat && holders(&self.nodes.status().await?, shard.shard) != nodes {
+                repeats += 1;
+                continue;
+            }
+            scrubbed.insert(shard.shard);
+            repeats = 0;
             unread.extend(found.iter().filter(|(_, found)| found.is_err()).map(|(node, _)| *node));
             let (is_equal, text) = verdict(&found);
             output.step(&format!("shard {}: {text} ({:.1} s)", shard.shard, started.elapsed().as_secs_f64()))?;
             results.push(json!({ "shard": shard.shard, "equal": is_equal, "result": text }));
             all_equal &= is_equal;
-            any_differs |= found.values().flatten().collect::<BTreeSet<_>>().len() > 1;
+            any_differs |= differ(&found);
         }
         let advice = match (all_equal, any_differs) {
             (true, _) => "",
@@ -76,6 +84,17 @@ impl Scrub {
         output.print(advice, &json!({ "equal": all_equal, "shards": results }))?;
         Ok(all_equal)
     }
+}
+
+/// Returns the nodes whose replicas of a shard are compared. A shard that was split has none.
+fn holders(status: &ClusterStatusResponse, shard: u32) -> BTreeSet<u64> {
+    let Some(found) = status.shards.iter().find(|found| found.shard == shard) else { return BTreeSet::new() };
+    let nodes = status.nodes.iter().map(|node| node.node_id);
+    nodes.filter(|node| shard == 0 || !status.replicas_on_voters || found.voters.contains(node)).collect()
+}
+
+fn differ(found: &BTreeMap<u64, Found>) -> bool {
+    found.values().flatten().collect::<BTreeSet<_>>().len() > 1
 }
 
 /// Returns the digest of each of a shard's replicas, all taken at the same log index. Does not ask the nodes in `down`.
