@@ -31,7 +31,7 @@ impl AdminService {
         let is_lost = !is_ours && its_origin.uuid.is_some_and(|uuid| self.server.recovered_from.contains(&uuid));
         // The status reports a member by itself, but not an earlier node with the same id.
         let has_other_directory =
-            |it: &state::Member| !it.incarnation.is_empty() && it.incarnation != request.incarnation;
+            |it: &state::Member| membership::is_other_directory(&it.incarnation, &request.incarnation);
         let is_outsider = !rows.nodes.contains(&node) || member.is_some_and(has_other_directory);
         if request.removed_with_writes != 0 && is_ours && is_outsider && !rows.nodes.is_empty() {
             let stored = self.server.alarm_for_removed(request.removed_with_writes).await;

@@ -72,7 +72,7 @@ pub(super) fn decide(own: &ThisNode<'_>, answers: &[GreetResponse]) -> Admission
         if member_state(&answer.state) == MemberState::Removed {
             return Admission::Removed;
         }
-        if answer.known && !answer.incarnation.is_empty() && answer.incarnation != own.incarnation {
+        if answer.known && is_other_directory(&answer.incarnation, &own.incarnation) {
             return Admission::Refused(other_directory(*node_id));
         }
         let origin = Origin::parse(&answer.origin);
@@ -227,6 +227,11 @@ fn lacks_majority(own: &ThisNode<'_>, others: &BTreeSet<u64>) -> Option<String> 
 /// Formats node ids for a message.
 pub(crate) fn list(nodes: &BTreeSet<u64>) -> String {
     nodes.iter().map(u64::to_string).collect::<Vec<_>>().join(", ")
+}
+
+/// Returns true if the cluster has a data directory on record for a node, and not the one with the incarnation `own`.
+pub(crate) fn is_other_directory(recorded: &[u8], own: &[u8]) -> bool {
+    !recorded.is_empty() && recorded != own
 }
 
 /// Returns the error message for a node whose data directory differs from the directory that the cluster has on record.

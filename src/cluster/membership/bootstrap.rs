@@ -408,7 +408,7 @@ async fn put_node(server: &Arc<Server>, plan: &Bootstrap) -> Result<(), Bootstra
     loop {
         let rows = server.directory.local(SYSTEM_SHARD).expect("the system shard was started above");
         let member = tables::member(&rows, own.node_id)?.unwrap_or_default();
-        if !member.incarnation.is_empty() && member.incarnation != server.metadata.incarnation {
+        if super::is_other_directory(&member.incarnation, &server.metadata.incarnation) {
             return Err(BootstrapError::Refused(super::other_directory(own.node_id)));
         }
         let location =

@@ -43,7 +43,7 @@ pub(crate) mod survey;
 
 use std::sync::Arc;
 
-pub(crate) use admission::{list, other_directory, Admission};
+pub(crate) use admission::{is_other_directory, list, other_directory, Admission};
 pub(crate) use clocks::compare_clocks;
 pub(crate) use format::newest_of_all;
 pub(crate) use founding::Founders;

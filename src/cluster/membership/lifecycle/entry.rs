@@ -17,6 +17,7 @@ use tonic::Status;
 use super::Neighbours;
 use crate::health::only_copy;
 use crate::member_state;
+use crate::membership::is_other_directory;
 
 /// Step between the node ids that one address gets over time: 2, 102, 202. Ids never collide as long as the configured
 /// ids are at most this step.
@@ -95,7 +96,7 @@ pub(super) async fn is_obsolete(neighbours: &Neighbours, node_id: u64, incarnati
 /// Returns true if a greeting response shows that this data directory is obsolete. Responses from another cluster do
 /// not count: after a recovery or a restore, this directory may hold the only copy of some changes.
 fn disowns(answer: &GreetResponse, incarnation: &[u8], origin: &Origin) -> bool {
-    let has_other_directory = answer.known && !answer.incarnation.is_empty() && answer.incarnation != incarnation;
+    let has_other_directory = answer.known && is_other_directory(&answer.incarnation, incarnation);
     let is_ours = origin.is_known() && origin.agrees(&Origin::parse(&answer.origin));
     is_ours && (member_state(&answer.state) == MemberState::Removed || has_other_directory)
 }
