@@ -205,12 +205,15 @@ impl Archiver {
     /// Publishes the backup's status and metrics after an attempt to copy logs or snapshots.
     fn report(&self, copies: Option<&Copies>, part: Part, outcome: anyhow::Result<()>) {
         // Only a copy of the logs shows that the cluster has all that the backup has.
+        let before = self.server.backup_status().unwrap_or_default();
         let went_back = match (&outcome, part) {
             (Ok(()), Part::Logs) => false,
             (Err(error), _) if error.is::<WentBack>() => true,
-            _ => self.server.backup_status().is_some_and(|before| before.went_back),
+            _ => before.went_back,
         };
-        let mut status = BackupStatus { went_back, error: self.note_outcome(part, outcome), ..BackupStatus::default() };
+        let compared = before.compared() || copies.is_some_and(|copies| copies.known().is_compared);
+        let error = self.note_outcome(part, outcome);
+        let mut status = BackupStatus { compared: Some(compared), went_back, error, ..BackupStatus::default() };
         if let Some(copies) = copies {
             for Gap { shard, entries } in copies.take_gaps() {
                 metrics::counter!("everstep_backup_gaps_total").increment(1);

@@ -60,6 +60,8 @@ pub(super) struct Known {
     pub(super) changed: Vec<u64>,
     /// The backup needs nothing more from the parents of so many splits.
     pub(super) splits_copied: usize,
+    /// True once the log of every shard has been found to continue the stored one.
+    pub(super) is_compared: bool,
     /// Log gaps that `take_gaps` has not returned yet.
     gaps: Vec<Gap>,
     /// The shards whose next entries no reachable replica has, and since when.
@@ -121,6 +123,7 @@ impl Copies {
                 gaps: Vec::new(),
                 awaited: BTreeMap::new(),
                 splits_copied: 0,
+                is_compared: false,
                 unlisted: None,
             }),
             listing: tokio::sync::Mutex::default(),
@@ -223,6 +226,7 @@ impl Copies {
         let mut logs = Vec::from_iter(open.map(|(shard, log)| log.unwrap_or_else(|| LogCopy::new(self, shard))));
         let shards = Vec::from_iter(logs.iter().map(|log| log.shard));
         let fetched = join_all(logs.iter_mut().map(|log| log.fetch(self))).await;
+        self.known().is_compared |= fetched.iter().all(Result::is_ok);
         let latest = logs.iter().map(|log| log.progress().until).max().unwrap_or_default();
         let moment = (latest / MILLISECOND + 1) * MILLISECOND;
         // Let every shard finish even if one fails. Otherwise the healthy shards' logs could be purged uncopied.

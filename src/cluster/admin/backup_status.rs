@@ -7,8 +7,13 @@ use proto::everstep::admin::v1::{BackupStatus, NodeStatus};
 use crate::{Server, SYSTEM_SHARD};
 
 /// Returns false for the status of a node that knows of no attempt to continue the backup since its start.
-pub(crate) fn is_reported(status: &BackupStatus) -> bool {
+fn is_reported(status: &BackupStatus) -> bool {
     *status != BackupStatus::default()
+}
+
+/// Returns false while the backup may have writes that the cluster lost in a restart. Version 0.3.0 only tells of attempts.
+pub(crate) fn is_compared(status: &BackupStatus) -> bool {
+    status.compared.unwrap_or_else(|| is_reported(status))
 }
 
 impl Server {
@@ -43,6 +48,7 @@ impl Server {
         let reported = leader.and_then(|node| node.backup.as_ref()).filter(|its| is_reported(its));
         if let (Some(own), Some(its)) = (&mut *self.backup.lock(), reported) {
             (own.time, own.error, own.went_back) = (its.time, its.error.clone(), its.went_back);
+            own.compared = its.compared.or(Some(its.error.is_empty() || own.compared()));
         }
     }
 

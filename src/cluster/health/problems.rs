@@ -12,7 +12,7 @@ use statemachine::state::MemberState;
 
 use super::status::{backup_of, upgraded_nodes};
 use super::{divergence, liveness, only_copy, round_trips, survival};
-use crate::admin::backup_status::is_reported;
+use crate::admin::backup_status::is_compared;
 use crate::{failover, lack_of_room, member_state, wait_for_successor, ReadOnly};
 
 /// Minimum number of voters with which a shard survives the loss of one voter.
@@ -96,7 +96,7 @@ pub fn problems(status: &ClusterStatusResponse) -> Vec<String> {
         None => format!("{} has no leader", shard_name(shard.shard)),
     }));
     if status.cluster_id.is_empty() {
-        problems.push("the cluster is not bootstrapped yet, or a recovery waits for other survivors".into());
+        problems.push("the cluster is not bootstrapped yet".into());
     }
     if status.successor == RECOVERED {
         problems.push("a recovery has given up these nodes: stop them, or if it was canceled, run `everstep cluster unseal --force`".into());
@@ -223,12 +223,12 @@ fn unfenced_primary(status: &ClusterStatusResponse) -> Option<String> {
 fn lost_writes(status: &ClusterStatusResponse) -> Option<String> {
     let backup = backup_of(status)?;
     let is_running = !status.frozen && !status.awaits_nodes && failover::following(status).is_none();
-    match backup.went_back {
-        true => Some(format!("the backup has writes that the cluster lacks: {}", backup.error)),
-        false => {
-            (is_running && !is_reported(backup)).then(|| "the backup has not been compared with the cluster yet".into())
-        }
+    let cause = if backup.error.is_empty() { String::new() } else { format!(": {}", backup.error) };
+    if backup.went_back {
+        return Some(format!("the backup has writes that the cluster lacks{cause}"));
     }
+    (is_running && !is_compared(backup))
+        .then(|| format!("the backup has not been compared with the cluster yet{cause}"))
 }
 
 /// Lists the broken links between nodes that answer.
@@ -382,6 +382,17 @@ mod tests {
     }
 
     #[test]
+    fn a_failed_attempt_to_continue_the_backup_is_no_comparison() {
+        let found = |compared| {
+            let mut status = healthy(3);
+            status.nodes[0].backup = Some(BackupStatus { error: "denied".into(), compared, ..Default::default() });
+            problems(&status).concat()
+        };
+        assert_eq!(found(Some(false)), "the backup has not been compared with the cluster yet: denied");
+        assert_eq!([Some(true), None].map(found), ["", ""]);
+    }
+
+    #[test]
     fn an_older_version_cannot_vouch_for_an_upgraded_node() {
         let mut status = healthy(3);
         (status.nodes[0].format, status.nodes[1].format, status.nodes[2].format) = (3, 4, 3);
@@ -457,7 +468,7 @@ mod tests {
             "the disk of node 2 is full",
             "the replica of shard 2 on node 3 has stopped: EIO",
             "the system shard has no leader",
-            "the cluster is not bootstrapped yet, or a recovery waits for other survivors",
+            "the cluster is not bootstrapped yet",
         ];
         assert_eq!(problems(&status), expected);
     }

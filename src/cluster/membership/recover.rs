@@ -130,7 +130,7 @@ impl Recovery {
             ));
         } else if surveys.iter().all(|survey| survey.uuid != self.survey.uuid) {
             return refuse(format!("node {node} was recovered since these surveys, or they are of another cluster"));
-        } else if !surveys.contains(&self.survey) {
+        } else if surveys.iter().all(|survey| Survey { nonce: self.survey.nonce, ..survey.clone() } != self.survey) {
             return refuse(format!(
                 "the survey of node {node} is missing, or the node has run since: make it again, and repeat this \
                  command on every node"
@@ -291,6 +291,7 @@ fn describe(stopped: &StoppedNode, system: &Replica, cluster_id: &str) -> Result
         members: tables::nodes(&rows)?.into_iter().map(|node| node.node_id).collect(),
         first_shards: cluster.data_shards,
         seal_number: tables::shard_row(&rows)?.access.seal_number,
+        nonce: rand::random(),
         ..Survey::default()
     }))
 }

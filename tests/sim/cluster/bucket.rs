@@ -55,8 +55,15 @@ pub fn set_back(image: InMemory) {
 #[derive(Debug)]
 struct Bucket;
 
+#[derive(Clone, Copy, PartialEq)]
+enum Request {
+    Read,
+    Write,
+    List,
+}
+
 /// Carries a request to the objects, or fails as the current machine's way to them does.
-async fn reach(is_write: bool) -> Result<Arc<InMemory>> {
+async fn reach(request: Request) -> Result<Arc<InMemory>> {
     let fault = world::with(|world| {
         world.faults.iter().find_map(|fault| match fault {
             Fault::Bucket(node, fault) if *node == world.current => Some(*fault),
@@ -65,10 +72,11 @@ async fn reach(is_write: bool) -> Result<Arc<InMemory>> {
     });
     let (millis, failure) = match fault {
         Some(BucketFault::Refuses) => (20, Some(ErrorKind::PermissionDenied)),
-        Some(BucketFault::Full) if is_write => (20, Some(ErrorKind::StorageFull)),
+        Some(BucketFault::Full) if request == Request::Write => (20, Some(ErrorKind::StorageFull)),
+        Some(BucketFault::RefusesLists) if request == Request::List => (20, Some(ErrorKind::PermissionDenied)),
         Some(BucketFault::Hangs) => (SILENCE_MAX.as_millis() as u64, Some(ErrorKind::TimedOut)),
         Some(BucketFault::Slow(millis)) => (millis, None),
-        Some(BucketFault::Full) | None => (5, None),
+        Some(BucketFault::Full | BucketFault::RefusesLists) | None => (5, None),
     };
     sleep(Duration::from_millis(millis) + world::up_to(30)).await;
     match failure {
@@ -86,7 +94,7 @@ impl fmt::Display for Bucket {
 #[tonic::async_trait]
 impl ObjectStore for Bucket {
     async fn put_opts(&self, location: &Path, payload: PutPayload, options: PutOptions) -> Result<PutResult> {
-        reach(true).await?.put_opts(location, payload, options).await
+        reach(Request::Write).await?.put_opts(location, payload, options).await
     }
 
     async fn put_multipart_opts(
@@ -94,27 +102,27 @@ impl ObjectStore for Bucket {
         location: &Path,
         options: PutMultipartOptions,
     ) -> Result<Box<dyn MultipartUpload>> {
-        reach(true).await?.put_multipart_opts(location, options).await
+        reach(Request::Write).await?.put_multipart_opts(location, options).await
     }
 
     async fn get_opts(&self, location: &Path, options: GetOptions) -> Result<GetResult> {
-        reach(false).await?.get_opts(location, options).await
+        reach(Request::Read).await?.get_opts(location, options).await
     }
 
     fn delete_stream(&self, locations: BoxStream<'static, Result<Path>>) -> BoxStream<'static, Result<Path>> {
-        stream::once(reach(false).map_ok(|objects| objects.delete_stream(locations))).try_flatten().boxed()
+        stream::once(reach(Request::Read).map_ok(|objects| objects.delete_stream(locations))).try_flatten().boxed()
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
         let prefix = prefix.cloned();
-        stream::once(reach(false).map_ok(move |objects| objects.list(prefix.as_ref()))).try_flatten().boxed()
+        stream::once(reach(Request::List).map_ok(move |objects| objects.list(prefix.as_ref()))).try_flatten().boxed()
     }
 
     async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
-        reach(false).await?.list_with_delimiter(prefix).await
+        reach(Request::List).await?.list_with_delimiter(prefix).await
     }
 
     async fn copy_opts(&self, from: &Path, to: &Path, options: CopyOptions) -> Result<()> {
-        reach(true).await?.copy_opts(from, to, options).await
+        reach(Request::Write).await?.copy_opts(from, to, options).await
     }
 }

@@ -47,6 +47,8 @@ pub enum BucketFault {
     Refuses,
     Hangs,
     Full,
+    /// Objects can be read and written, but not listed.
+    RefusesLists,
     Slow(u64),
 }
 

@@ -30,6 +30,8 @@ fn slow_disks_on_all_nodes_end_none() {
 
 #[test]
 fn a_failing_backup_is_visible_after_a_start_and_an_election() {
+    passes(&["907"], "faults");
+    passes(&["917"], "faults");
     passes(&["927"], "faults");
     passes(&["955"], "faults");
 }

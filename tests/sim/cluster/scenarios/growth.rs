@@ -318,6 +318,11 @@ pub async fn survivors_move() {
     faults::heal();
     site.nodes.pop();
     site.forget_founders();
+    let uuid = || {
+        let surveys = [1, 2].map(|node| open_for_recovery(&site, node).survey().clone());
+        open_for_recovery(&site, 1).plan(surveys.into()).expect("both have all shards").uuid
+    };
+    require(uuid() != uuid(), "safety", || "two recoveries from the same data get the same UUID".into());
     recover_all(&site);
     for (node, other) in pick(&[[(1, 2), (2, 1)], [(2, 1), (1, 2)]]) {
         let mut config = site.config(node);

@@ -330,7 +330,7 @@ pub async fn removed_machines_are_reused() {
 }
 
 /// All disks return to images that are older than the backup, whose bucket is slow. The status must never be without a problem.
-pub async fn older_than_the_backup() {
+pub async fn older_than_the_backup(hindrance: BucketFault) {
     let (site, image) = (Site::new(1..=3, Some(1)).with_one_shard(), |node| data_dir(node).with_extension("image"));
     bring_up(&site).await;
     (1..=3).for_each(|node| machines::copy_at_rest(&data_dir(node), &image(node)));
@@ -339,14 +339,29 @@ pub async fn older_than_the_backup() {
     faults::inject([1, 2, 3].map(Fault::PoweredOff)).await;
     faults::heal();
     (1..=3).for_each(|node| machines::copy(&image(node), &data_dir(node)));
-    faults::inject([1, 2, 3].map(|node| Fault::Bucket(node, BucketFault::Slow(1100)))).await;
+    faults::inject([1, 2, 3].map(|node| Fault::Bucket(node, hindrance))).await;
     site.start_all().await;
-    operator::eventually(90, "progress", async || {
+    let says = async |problem: &str| {
         let said = problems(&operator::status(1).await?).concat();
         require(!said.is_empty(), "safety", || "the status has no problem, although writes are lost".into());
-        said.contains("the backup has writes").then_some(()).ok_or(said)
-    })
-    .await;
+        said.contains(problem).then_some(()).ok_or(said)
+    };
+    if hindrance == BucketFault::RefusesLists {
+        operator::eventually(90, "progress", async || says("compared with the cluster yet: ").await).await;
+        faults::heal();
+    }
+    operator::eventually(90, "progress", async || says("the backup has writes").await).await;
+}
+
+/// A backup that cannot be written can still be compared, so it does not hold up an operator who restarts nodes.
+pub async fn restart_with_a_full_bucket() {
+    let site = Site::new(1..=3, Some(1)).with_one_shard();
+    bring_up(&site).await;
+    backup_catches_up().await;
+    faults::inject([1, 2, 3].map(Fault::Killed)).await;
+    faults::heal();
+    faults::inject([1, 2, 3].map(|node| Fault::Bucket(node, BucketFault::Full))).await;
+    bring_up(&site).await;
 }
 
 /// One disk returns to an older image, which Raft cannot survive. The nodes that go on must be equal, and writes may be

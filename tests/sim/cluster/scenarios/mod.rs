@@ -11,7 +11,7 @@ mod mishaps;
 mod settings;
 
 use self::last_replicas::{Ending, Witness};
-use crate::faults::Fault;
+use crate::faults::{BucketFault, Fault};
 
 /// The seeds from this one on move replicas and split shards.
 const FIRST_OF_GROWTH: u64 = 1_000_000;
@@ -72,7 +72,9 @@ pub async fn of_seed(seed: u64) {
         6 if seed % 1000 == 926 => lost_disks::founders_start_beside_a_recovered_member().await,
         6 if seed % 1000 == 916 => lost_disks::unknown_members_start_beside_a_recovered_founder().await,
         6 if seed % 1000 == 906 => lost_disks::removed_machines_are_reused().await,
-        7 if seed % 1000 == 927 => lost_disks::older_than_the_backup().await,
+        7 if seed % 1000 == 927 => lost_disks::older_than_the_backup(BucketFault::Slow(1100)).await,
+        7 if seed % 1000 == 917 => lost_disks::older_than_the_backup(BucketFault::RefusesLists).await,
+        7 if seed % 1000 == 907 => lost_disks::restart_with_a_full_bucket().await,
         6 if seed % 50 == 46 => lost_disks::emptied_first_node().await,
         6 if seed % 100 == 56 => lost_disks::recovered_first_node().await,
         6 if seed % 100 == 66 => lost_disks::first_machine_set_back(seed % 200 == 66).await,
