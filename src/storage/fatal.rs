@@ -1,5 +1,6 @@
 //! Stops the process when continuing could lose or corrupt data.
 
+use std::io::Write;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Exit code of a node that stops itself after a storage failure.
@@ -19,6 +20,10 @@ pub fn stop(what: &str, why: impl std::fmt::Display) -> ! {
         }
     }
     tracing::error!(what, %why, "storage failed; this node stops without acknowledging");
+    // Commands such as `inspect` have no log.
+    if !tracing::enabled!(tracing::Level::ERROR) {
+        writeln!(std::io::stderr(), "everstep: {what}: {why}").ok();
+    }
     exit(EXIT_CODE)
 }
 

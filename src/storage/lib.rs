@@ -55,6 +55,7 @@ mod sync_record;
 mod syncer;
 mod tail;
 pub mod truncated;
+mod verification;
 mod waits;
 pub mod wal;
 

@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::Arc;
 
 use rocksdb::{
-    BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, DBRecoveryMode, LogLevel, Options, WriteBatch,
-    WriteBufferManager,
+    BlockBasedIndexType, BlockBasedOptions, BlockBasedTablePinningTier, Cache, DBCompressionType, DBRecoveryMode,
+    LogLevel, Options, WriteBatch, WriteBufferManager,
 };
 use rustix::fs::{Mode, OFlags};
 
@@ -130,6 +130,28 @@ impl Resources {
         blocks
     }
 
+    fn state_blocks(&self) -> BlockBasedOptions {
+        let mut blocks = self.blocks();
+        blocks.set_bloom_filter(10.0, false);
+        // A large store's indexes and filters do not fit in the cache. When partitioned, a cache miss reads 4 KiB
+        // instead of a table's entire index or filter.
+        blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
+        blocks.set_partition_filters(true);
+        blocks
+    }
+
+    /// Returns options with which the state store in `directory` is read past the node's cache, and past the page cache if
+    /// the file system allows that.
+    pub(super) fn uncached_options(&self, directory: &Path) -> Options {
+        let (mut options, mut blocks) = (self.common_options(TABLE_FILES_MIN), self.state_blocks());
+        options.set_use_direct_reads(takes_direct_writes(directory));
+        blocks.set_block_cache(&Cache::new_lru_cache(1 << 20));
+        // Pinning makes RocksDB read a table's whole index and filter when it opens the table.
+        blocks.set_partition_pinning_tier(BlockBasedTablePinningTier::All);
+        options.set_block_based_table_factory(&blocks);
+        options
+    }
+
     /// Returns the options of the log in `directory`. The log tolerates an incomplete write at its end, which was never acknowledged, but
     /// does not open if anything before it is damaged.
     pub(super) fn log_options(&self, directory: &Path) -> Options {
@@ -161,13 +183,7 @@ impl Resources {
     /// Returns a state store's options. It has no WAL: a crash loses unflushed rows, which are rebuilt from the log.
     pub(super) fn state_options(&self) -> Options {
         let mut options = self.common_options(self.table_files_of_each(self.state_stores.load(Ordering::Relaxed)));
-        let mut blocks = self.blocks();
-        blocks.set_bloom_filter(10.0, false);
-        // A large store's indexes and filters do not fit in the cache. When partitioned, a cache miss reads 4 KiB
-        // instead of a table's entire index or filter.
-        blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
-        blocks.set_partition_filters(true);
-        options.set_block_based_table_factory(&blocks);
+        options.set_block_based_table_factory(&self.state_blocks());
         options.set_write_buffer_manager(&self.write_buffers);
         options.set_write_buffer_size((self.config.write_buffers_bytes / 3).min(32 << 20));
         options.set_max_write_buffer_number(3);

@@ -74,7 +74,7 @@ pub struct Progress {
 /// A checkpoint whose files are linked, but which has no hashes and manifest yet.
 pub struct UnfinishedCheckpoint {
     number: u64,
-    directory: PathBuf,
+    pub(super) directory: PathBuf,
     progress: Progress,
     format: Format,
 }
