@@ -321,14 +321,19 @@ pub async fn claim_for_recovery(
         bail!(rival);
     }
     claims.take_next(seal_number, &Claim::Recovered).await?;
-    claims.storage.raw().write(&claims.survivor_path(own.node_id), Claim::Unsealed.encode()).await?;
+    let mark = claims.survivor_path(own.node_id);
+    let was_marked = claims.storage.raw().read(&mark).await?.is_some();
+    claims.storage.raw().write(&mark, Claim::Unsealed.encode()).await?;
     let (all, restored) = tokio::try_join!(claims.survivors(), claims.restored(i64::MAX))?;
     let recovered = all.into_iter().find(|node| !survivors.contains(node)).map(|other| Succeeded {
-        what: format!("{} was recovered from node {other} already", own.uuid),
+        what: format!("{} was recovered from node {other} already, or that is planned", own.uuid),
         object: format!("{}/{}", claims.storage, claims.survivor_path(other)),
     });
     if let Some(rival) = recovered.or(restored) {
-        claims.storage.raw().delete(&claims.survivor_path(own.node_id)).await.ok();
+        // The cluster of an earlier recovery may still run.
+        if !was_marked {
+            claims.storage.raw().delete(&mark).await.ok();
+        }
         bail!(rival);
     }
     Ok(())
@@ -381,6 +386,24 @@ mod tests {
             storage.write(&format!("{uuid}/{PROGRESS}"), progress.into()).await.expect("it is writable");
             assert_eq!(claims.rival(None).await.expect("it is readable").is_some(), has_rival);
         }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_refused_recovery_leaves_the_survivors_as_they_were() {
+        let folder = tempfile::tempdir().expect("a directory");
+        let location = folder.path().to_string_lossy();
+        let storage = Storage::open(&location).expect("it exists");
+        let claims = Claims { storage: &storage, primary: "p" };
+        claims.check_storage().await.expect("it is writable");
+        let recovers = async |node_id, survivors: &[u64]| {
+            let own = Survey { node_id, uuid: "p".into(), ..Survey::default() };
+            claim_for_recovery(&location, &own, survivors, 0).await.is_ok()
+        };
+        assert!(recovers(1, &[1, 2]).await && recovers(2, &[1, 2]).await);
+        assert!(!recovers(1, &[1]).await && !recovers(3, &[3]).await && !recovers(2, &[2]).await);
+        let mut survivors = claims.survivors().await.expect("it is readable");
+        survivors.sort_unstable();
+        assert_eq!(survivors, [1, 2]);
     }
 
     #[tokio::test]

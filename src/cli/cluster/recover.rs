@@ -34,8 +34,8 @@ pub(super) struct Recover {
     /// from nodes that are only cut off, so it asks about them, and --yes does not answer that.
     #[arg(long, value_name = "IDS", value_delimiter = ',', conflicts_with = "survey")]
     fenced: Vec<u64>,
-    /// Recover a cluster with a standby although the backup storage cannot say whether that was promoted. Delete all standbys
-    /// first: they do not learn of the recovery.
+    /// Recover although the backup storage cannot record that, nor say whether a standby was promoted. Delete all standbys
+    /// first: neither they nor the lost nodes learn of the recovery.
     #[arg(long)]
     ignore_storage: bool,
     #[command(flatten)]
@@ -87,6 +87,9 @@ impl Recover {
                 Err(error) if error.is::<Succeeded>() => return Err(error),
                 Err(error) if recovery.has_standby()? && !self.ignore_storage => bail!(
                     "cannot check whether the standby was promoted: {error:#}. Try again, or delete all standbys and add --ignore-storage"),
+                Err(error) if self.confirm.yes && !self.ignore_storage => bail!(
+                    "cannot record the recovery in the backup storage, which would seal the lost nodes: {error:#}. Try again, or \
+                     add --ignore-storage"),
                 Err(error) => {
                     eprintln!("warning: cannot record the recovery in the backup storage: {error:#}");
                     self.confirm.ask("If a standby was or will be promoted, or the lost nodes run again, both clusters accept writes.\n")?;
