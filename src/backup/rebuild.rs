@@ -4,6 +4,7 @@ use anyhow::Context;
 use everstep_base::blocking;
 use everstep_base::rate_limit::Pacer;
 use everstep_raft::Rebuild;
+use everstep_storage::StoreError;
 use futures::future::BoxFuture;
 use futures::{stream, StreamExt, TryStreamExt};
 
@@ -65,8 +66,10 @@ async fn install(
         }
         written?;
     }
-    blocking::in_place(|| replica.install(&receiver.finish()?))?;
-    Ok(None)
+    match blocking::in_place(|| replica.install(&receiver.finish()?)) {
+        Err(StoreError::Corrupt { .. }) => Ok(Some(snapshot.path())),
+        installed => Ok(installed.map(|()| None)?),
+    }
 }
 
 async fn replay(

@@ -11,7 +11,7 @@ use proto::Message;
 
 use super::generation::RemovableDirectory;
 use super::options::sync_dir;
-use super::{FileHash, LogId, StoreError};
+use super::{file_checksums, FileHash, LogId, StoreError};
 
 pub(super) const MANIFEST: &str = "snapshot.manifest";
 
@@ -72,7 +72,7 @@ impl Checkpoint {
 }
 
 /// Returns true for table and blob files, the only files of a database that never change once they are written.
-fn is_immutable(name: &str) -> bool {
+pub(super) fn is_immutable(name: &str) -> bool {
     name.ends_with(".sst") || name.ends_with(".blob")
 }
 
@@ -114,9 +114,10 @@ impl HashCache {
         Ok(())
     }
 
-    /// Lists the files of a checkpoint directory and forgets the hashes of files that are gone. New files are hashed with `function`.
+    /// Lists the files of a checkpoint directory and forgets the hashes of files that are gone. New files are hashed with `function`,
+    /// unless they have changed since they were written, which is an error.
     pub(super) fn list(&self, directory: &Path, function: HashFunction) -> std::io::Result<Vec<SnapshotFile>> {
-        let known = self.0.lock().clone();
+        let (known, checksums) = (self.0.lock().clone(), file_checksums::read(directory)?);
         let (mut files, mut hashes) = (Vec::new(), BTreeMap::new());
         for entry in fs_err::read_dir(directory)? {
             let entry = entry?;
@@ -126,7 +127,7 @@ impl HashCache {
             let file = match known.get(&key) {
                 Some(file) => file.clone(),
                 None => {
-                    let hash = hash_file(&entry.path(), function)?.to_vec().into();
+                    let hash = hash_file(&entry.path(), function, checksums.get(&name))?.to_vec().into();
                     SnapshotFile { name, size, hash, hash_function: function.into() }
                 }
             };
@@ -141,14 +142,18 @@ impl HashCache {
     }
 }
 
-fn hash_file(path: &Path, function: HashFunction) -> std::io::Result<[u8; 32]> {
+fn hash_file(path: &Path, function: HashFunction, written: Option<&u32>) -> std::io::Result<[u8; 32]> {
     let mut file = fs_err::File::open(path)?;
-    let mut hash = FileHash::new(function);
+    let (mut hash, mut checksum) = (FileHash::new(function), 0);
     let mut buffer = vec![0; 256 << 10];
     loop {
         match file.read(&mut buffer)? {
-            0 => return Ok(hash.finish()),
-            length => hash.update(&buffer[..length]),
+            0 if written.is_none_or(|written| *written == checksum) => return Ok(hash.finish()),
+            0 => return Err(std::io::Error::other(format!("{} is damaged; replace this node", path.display()))),
+            length => {
+                hash.update(&buffer[..length]);
+                checksum = crc32c::crc32c_append(checksum, &buffer[..length]);
+            }
         }
     }
 }

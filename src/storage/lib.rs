@@ -28,6 +28,7 @@ mod entry;
 mod error;
 pub mod failpoint;
 pub mod fatal;
+mod file_checksums;
 mod file_hash;
 mod generation;
 pub mod identity;

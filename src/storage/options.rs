@@ -10,7 +10,7 @@ use rocksdb::{
 };
 use rustix::fs::{Mode, OFlags};
 
-use super::{DiskWaits, OpenDatabases, StorageConfig, StoreError};
+use super::{file_checksums, DiskWaits, OpenDatabases, StorageConfig, StoreError};
 
 /// Returns the number of flush and compaction threads: one per core, but 2 to 4, because the disk reserve must have space for everything
 /// that they write at the same time. A quarter of them flush, the others compact.
@@ -183,6 +183,7 @@ impl Resources {
     /// Returns a state store's options. It has no WAL: a crash loses unflushed rows, which are rebuilt from the log.
     pub(super) fn state_options(&self) -> Options {
         let mut options = self.common_options(self.table_files_of_each(self.state_stores.load(Ordering::Relaxed)));
+        file_checksums::enable(&mut options);
         options.set_block_based_table_factory(&self.state_blocks());
         options.set_write_buffer_manager(&self.write_buffers);
         options.set_write_buffer_size((self.config.write_buffers_bytes / 3).min(32 << 20));

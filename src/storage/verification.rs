@@ -2,17 +2,24 @@
 
 use rocksdb::{ErrorKind, ReadOptions, DB};
 
+use super::checkpoint::is_immutable;
 use super::generation::RemovableDirectory;
-use super::{StateStore, StoreError};
+use super::{SnapshotReader, StateStore, StoreError};
 
 const READAHEAD_BYTES: usize = 2 << 20;
 
 impl StateStore {
-    /// Reads all rows, indexes and filters from the disk, through a second database on links to the same files. Returns
-    /// [`StoreError::Corrupt`] if a checksum does not match.
+    /// Reads all rows, indexes and filters from the disk, through a second database on links to the same files, and the other files
+    /// of the newest snapshot. Returns [`StoreError::Corrupt`] if a checksum does not match.
     pub fn verify_files(&self) -> Result<(), StoreError> {
         let links = RemovableDirectory::new(self.begin_checkpoint()?.directory);
         links.retire();
+        if let Some(snapshot) = self.checkpoint() {
+            let names = snapshot.manifest().files.iter().map(|file| file.name.clone());
+            let others = Vec::from_iter(names.filter(|name| !is_immutable(name) || !links.path().join(name).exists()));
+            let mut reader = SnapshotReader::of_files(snapshot, &others);
+            while reader.read(READAHEAD_BYTES)?.is_some() {}
+        }
         let scan = || {
             let db = DB::open_for_read_only(&self.resources.uncached_options(links.path()), links.path(), false)?;
             let mut options = ReadOptions::default();
@@ -39,7 +46,7 @@ mod tests {
     use crate::{LogId, Resources, StateStore, StorageConfig, StoreError};
 
     #[test]
-    fn damage_is_found_although_the_rows_are_cached() {
+    fn damage_is_found_although_the_rows_are_cached_and_gets_into_no_snapshot() {
         let directory = tempfile::tempdir().expect("a directory");
         let store = StateStore::open(directory.path(), &Resources::new(StorageConfig::default())).expect("it opens");
         let value = |row| Vec::from_iter((0..if row == 0 { 8192 } else { 4 }).map(|_| rand::random::<u8>()));
@@ -64,12 +71,18 @@ mod tests {
             for (offset, byte) in bytes.into_iter().enumerate().step_by(step) {
                 file.write_all_at(&[!byte], offset as u64).expect("damaged");
                 assert!(matches!(store.verify_files(), Err(StoreError::Corrupt { .. })), "{path:?} at {offset}");
+                let snapshot = store.finish_checkpoint(store.begin_checkpoint().expect("linked"));
+                assert!(snapshot.is_err_and(|error| error.to_string().contains("is damaged")), "{path:?} at {offset}");
                 file.write_all_at(&[byte], offset as u64).expect("mended");
                 damaged += 1;
             }
         }
         assert!(damaged > 10, "only {damaged} places");
+        let folders = || fs_err::read_dir(directory.path()).expect("it exists").count();
+        let (snapshot, before) = (store.finish_checkpoint(store.begin_checkpoint().expect("linked")), folders());
         store.verify_files().expect("the files are whole");
-        assert_eq!(fs_err::read_dir(directory.path()).expect("it exists").count(), 2, "only LIVE and gen-1 stay");
+        assert_eq!(folders(), before, "the links are removed");
+        fs_err::write(snapshot.expect("the files are whole").directory().join("CURRENT"), "").expect("damaged");
+        assert!(matches!(store.verify_files(), Err(StoreError::Corrupt { .. })));
     }
 }

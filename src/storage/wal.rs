@@ -52,11 +52,6 @@ fn newest(directory: &Path) -> io::Result<Option<PathBuf>> {
 pub fn end_before_damage(wal: &[u8]) -> Option<usize> {
     let (mut at, mut end) = (0, 0);
     while at < wal.len() {
-        let left_in_block = BLOCK - at % BLOCK;
-        if left_in_block < HEADER {
-            at += left_in_block;
-            continue;
-        }
         let Some((kind, length)) = fragment(wal, at) else {
             let begins = |at| matches!(fragment(wal, at), Some((Kind::Whole | Kind::First, _)));
             return (!(at + 1..wal.len()).any(begins)).then_some(end);
@@ -65,8 +60,32 @@ pub fn end_before_damage(wal: &[u8]) -> Option<usize> {
         if matches!(kind, Kind::Whole | Kind::Last) {
             end = at;
         }
+        at = after_padding(at);
     }
     None
+}
+
+/// Returns the complete writes in a file of this format, unless it is damaged.
+pub(super) fn writes(wal: &[u8]) -> Option<Vec<Vec<u8>>> {
+    let (mut at, mut write, mut writes) = (0, Vec::new(), Vec::new());
+    while at < wal.len() {
+        let (kind, length) = fragment(wal, at)?;
+        write.extend(&wal[at + HEADER..][..length]);
+        if matches!(kind, Kind::Whole | Kind::Last) {
+            writes.push(std::mem::take(&mut write));
+        }
+        at = after_padding(at + HEADER + length);
+    }
+    Some(writes)
+}
+
+/// Skips the end of a block if it is too short for a fragment.
+fn after_padding(at: usize) -> usize {
+    if BLOCK - at % BLOCK < HEADER {
+        at.next_multiple_of(BLOCK)
+    } else {
+        at
+    }
 }
 
 /// Returns the kind and length of the fragment at `at`; `None` if there is none or it is damaged.
