@@ -48,6 +48,15 @@ impl Recover {
         let node = config.node_id;
         let recovery = Recovery::open(&config.data_dir, node, &config.cluster_id)
             .with_context(|| format!("cannot recover node {node}"))?;
+        for (shard, damage) in recovery.damaged() {
+            eprintln!("warning: the replica of shard {shard} is damaged ({damage})");
+            match self.survey.is_some() || !self.with.is_empty() {
+                true => eprintln!("The survey leaves it out."),
+                false => {
+                    eprintln!("The node will stop when it meets the damage: prefer another survivor, or the backup.")
+                }
+            }
+        }
         if let Some(path) = &self.survey {
             fs_err::write(path, encode(recovery.survey()))?;
             return Ok(format!(

@@ -39,6 +39,8 @@ const HALF_RECOVERED: &str =
 pub struct Recovery {
     data_dir: PathBuf,
     survey: Survey,
+    /// The replicas that the survey leaves out, so that those of other survivors are kept.
+    damaged: Vec<(SurveyedReplica, StoreError)>,
     replicas: BTreeMap<u32, Replica>,
     // Declared last so that it is dropped after the replicas, which use it.
     stopped: StoppedNode,
@@ -70,6 +72,7 @@ impl Recovery {
         for shard in stopped.shards().into_iter().filter(|shard| *shard != SYSTEM_SHARD) {
             replicas.extend(stopped.replica(shard)?.map(|replica| (shard, replica)));
         }
+        let mut damaged = Vec::new();
         for (&shard, replica) in &replicas {
             let last = replica.last().map(|LogId { term, leader, index }| AppliedHash {
                 term,
@@ -79,18 +82,22 @@ impl Recovery {
             });
             let ancestors =
                 tables::lineage(&replica.rows())?.into_iter().filter(|split| split.parent != shard).collect();
-            survey.replicas.push(SurveyedReplica {
-                shard,
-                last,
-                time: tables::shard_time(&replica.rows())?,
-                ancestors,
-            });
+            let surveyed = SurveyedReplica { shard, last, time: tables::shard_time(&replica.rows())?, ancestors };
+            match replica.store().verify_files() {
+                Err(damage @ StoreError::Corrupt { .. }) => damaged.push((surveyed, damage)),
+                verified => verified.map(|()| survey.replicas.push(surveyed))?,
+            }
         }
-        Ok(Self { data_dir: data_dir.to_path_buf(), survey, replicas, stopped })
+        Ok(Self { data_dir: data_dir.to_path_buf(), survey, damaged, replicas, stopped })
     }
 
     pub fn survey(&self) -> &Survey {
         &self.survey
+    }
+
+    /// Returns the shards whose replicas are damaged. Only a single survivor keeps them.
+    pub fn damaged(&self) -> impl Iterator<Item = (u32, &StoreError)> {
+        self.damaged.iter().map(|(replica, damage)| (replica.shard, damage))
     }
 
     /// Fails if a node that the plan takes for lost still runs in this cluster, because both sides could then accept writes.
@@ -122,7 +129,9 @@ impl Recovery {
         let (refuse, node) = (|why: String| Err(BootstrapError::Refused(why)), self.survey.node_id);
         let recorded = identity::recorded_cluster(&self.data_dir)?.and_then(|text| Origin::parse(&text).uuid);
         if surveys.is_empty() {
-            surveys.push(self.survey.clone());
+            let mut own = self.survey.clone();
+            own.replicas.extend(self.damaged.iter().map(|(replica, _)| replica.clone()));
+            surveys.push(own);
         } else if recorded.is_some_and(|uuid| uuid != self.survey.uuid) {
             return refuse(format!(
                 "node {node} was recovered already: start it, or put back the copy of its data directory, and \

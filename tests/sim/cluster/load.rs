@@ -100,7 +100,11 @@ pub fn ledger_of(signal: u64) -> String {
 }
 
 pub async fn start_order(mut client: Client, id: &str, name: &str) -> Result<(), Status> {
-    let request = StartWorkflowExecutionRequest {
+    within(CALL_SECONDS, client.start_workflow_execution(order(id, name))).await.map(drop)
+}
+
+pub fn order(id: &str, name: &str) -> StartWorkflowExecutionRequest {
+    StartWorkflowExecutionRequest {
         namespace: NAMESPACE.into(),
         workflow_id: id.into(),
         request_id: id.into(),
@@ -108,8 +112,7 @@ pub async fn start_order(mut client: Client, id: &str, name: &str) -> Result<(),
         workflow_id_reuse_policy: WorkflowIdReusePolicy::RejectDuplicate.into(),
         task_queue: queue(name),
         ..Default::default()
-    };
-    within(CALL_SECONDS, client.start_workflow_execution(request)).await.map(drop)
+    }
 }
 
 async fn signal(mut client: Client, number: u64) -> Result<(), Status> {

@@ -90,6 +90,11 @@ fn survivors_find_each_other_at_new_addresses() {
 }
 
 #[test]
+fn a_recovery_keeps_no_damaged_replica() {
+    passes(&["1000187"], "faults");
+}
+
+#[test]
 fn the_last_pod_starts_beside_removed_ones() {
     passes(&["86"], "removals");
 }

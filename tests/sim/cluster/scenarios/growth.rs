@@ -1,16 +1,18 @@
 //! Clusters gain and lose nodes, move their replicas and split their shards.
 
+use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
 use everstep_backup::RestoreOptions;
 use everstep_base::simulation::DiskAccess;
-use everstep_cluster::{has_planned_voters, problems, splits, Recovery};
+use everstep_cluster::{has_planned_voters, problems, splits, Recovery, RecoveryPlan};
 use everstep_storage::{LogStore, ReplicaDirectory, Resources, FIRST_ENTRY};
 use proto::everstep::admin::v1::{
     ClusterStatusResponse, RemoveNodeRequest, ReplicaStatus, SetReplicasRequest, ShardStatus, SplitShardsRequest,
     Survey,
 };
-use proto::temporal::api::workflowservice::v1::DescribeTaskQueueRequest;
+use proto::temporal::api::common::v1::{Payload, Payloads};
+use proto::temporal::api::workflowservice::v1::{DescribeTaskQueueRequest, StartWorkflowExecutionRequest};
 use statemachine::state::Replicas;
 use statemachine::testing::harness::START;
 use tokio::time::sleep;
@@ -299,11 +301,19 @@ fn open_for_recovery(site: &Site, node: u64) -> Recovery {
     Recovery::open(&machines::data_dir(node), node, &site.config(node).cluster_id).expect("it is stopped")
 }
 
+fn survey_all(site: &Site) -> Vec<Survey> {
+    site.nodes.iter().map(|&node| open_for_recovery(site, node).survey().clone()).collect()
+}
+
+fn plan_of_all(site: &Site) -> RecoveryPlan {
+    let surveys = survey_all(site);
+    open_for_recovery(site, site.nodes[0]).plan(surveys).expect("each slot has a replica left")
+}
+
 /// Recovers a cluster from all its nodes, and returns their surveys.
 fn recover_all(site: &Site) -> Vec<Survey> {
-    let recoveries = || site.nodes.iter().map(|&node| open_for_recovery(site, node));
-    let surveys = Vec::from_iter(recoveries().map(|recovery| recovery.survey().clone()));
-    for recovery in recoveries() {
+    let surveys = survey_all(site);
+    for recovery in site.nodes.iter().map(|&node| open_for_recovery(site, node)) {
         let plan = recovery.plan(surveys.clone()).expect("each slot has a replica left");
         recovery.run(plan).expect("it is written");
     }
@@ -318,11 +328,8 @@ pub async fn survivors_move() {
     faults::heal();
     site.nodes.pop();
     site.forget_founders();
-    let uuid = || {
-        let surveys = [1, 2].map(|node| open_for_recovery(&site, node).survey().clone());
-        open_for_recovery(&site, 1).plan(surveys.into()).expect("both have all shards").uuid
-    };
-    require(uuid() != uuid(), "safety", || "two recoveries from the same data get the same UUID".into());
+    let is_new = plan_of_all(&site).uuid != plan_of_all(&site).uuid;
+    require(is_new, "safety", || "two recoveries from the same data get the same UUID".into());
     recover_all(&site);
     for (node, other) in pick(&[[(1, 2), (2, 1)], [(2, 1), (1, 2)]]) {
         let mut config = site.config(node);
@@ -337,6 +344,34 @@ pub async fn survivors_move() {
     })
     .await;
     require(failover::writes(&site).await, "progress", || "the recovered cluster takes no start".into());
+}
+
+/// The replica that a recovery would keep has a damaged payload, and another survivor has a whole one.
+pub async fn survivor_is_damaged() {
+    let mut site = Site::new(1..=3, None).with_one_shard();
+    bring_up(&site).await;
+    let data = Vec::from_iter((0..8192).map(|_| world::random(|random| random.below(256)) as u8)).into();
+    let request = StartWorkflowExecutionRequest {
+        input: Some(Payloads { payloads: vec![Payload { data, ..Default::default() }] }),
+        ..load::order("large", "nobody")
+    };
+    within(5, client(1).start_workflow_execution(request)).await.expect("all nodes work");
+    seconds(1).await;
+    faults::inject([1, 2, 3].map(Fault::Killed)).await;
+    faults::heal();
+    site.nodes.pop();
+    site.forget_founders();
+    let chosen = plan_of_all(&site).kept[&1].node;
+    let files = std::fs::read_dir(machines::data_dir(chosen).join("state/1/gen-1")).expect("it exists").flatten();
+    let blob = files.map(|file| file.path()).find(|path| path.extension().is_some_and(|it| it == "blob"));
+    let file = std::fs::File::options().write(true).open(blob.expect("the payload has a file"));
+    file.and_then(|file| file.write_all_at(b"damage", 4000)).expect("it is writable");
+    require(plan_of_all(&site).kept[&1].node != chosen, "safety", || "the damaged replica is kept".into());
+    recover_all(&site);
+    site.start_all().await;
+    add_nodes(&mut site, 1).await;
+    come_to_rest(&site).await;
+    checks::replicas_are_equal(&site.nodes).await;
 }
 
 pub async fn recovered_from_several_nodes(are_pods: bool) {

@@ -135,6 +135,7 @@ async fn of_growth(seed: u64) {
         4 if seed % 100 == 64 => last_replicas::uncopied_log(true).await,
         4 => growth::restored_within_a_split().await,
         5 | 6 => growth::with_a_standby().await,
+        7 if seed % 1000 == 187 => growth::survivor_is_damaged().await,
         7 if seed % 100 == 87 => growth::survivors_move().await,
         7 if seed % 100 == 97 => growth::recovery_undoes_a_split().await,
         7 => growth::recovered_from_several_nodes(seed % 20 == 7).await,
