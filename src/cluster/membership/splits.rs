@@ -21,6 +21,7 @@ use statemachine::tables;
 use tokio::time::{sleep, timeout_at, Instant};
 
 use super::{pacing, Rows};
+use crate::admin::backup_status::is_compared;
 use crate::health::status::backup_of;
 use crate::{failover, survival, NodeState, ReadOnly, Server, SYSTEM_SHARD};
 
@@ -103,7 +104,10 @@ pub(crate) fn overcrowded(status: &ClusterStatusResponse, splits: &[Split]) -> O
 
 pub(super) fn failing_backup(status: &ClusterStatusResponse) -> Option<String> {
     let backup = backup_of(status)?;
-    (!backup.error.is_empty()).then(|| format!("the backup fails: {}", backup.error))
+    match backup.error.as_str() {
+        "" => (!is_compared(backup)).then(|| "the backup has not been compared with the cluster yet".into()),
+        error => Some(format!("the backup fails: {error}")),
+    }
 }
 
 /// Returns whether a move might copy rows that a split is about to delete.
@@ -279,6 +283,7 @@ mod tests {
         names("node 2 lacks the memory", |status| status.nodes[1].replicas_max = 4);
         names("quarantined", |status| status.quarantined_count = 1);
         names("only reads", |status| status.sealed = true);
+        names("not been compared", |status| status.nodes[0].backup = Some(BackupStatus::default()));
         names("denied", |status| {
             status.nodes[0].backup = Some(BackupStatus { error: "denied".into(), ..Default::default() })
         });
