@@ -51,10 +51,12 @@ pub enum Note {
     RecoveredFrom,
     /// The ends of this removed node's logs, once its cluster has confirmed that it has them.
     ConfirmedEnds,
+    /// The damage that a scrub has found.
+    Damaged,
 }
 
 impl Note {
-    const ALL: [Self; 16] = [
+    const ALL: [Self; 17] = [
         Self::Founders,
         Self::Started,
         Self::Standby,
@@ -71,6 +73,7 @@ impl Note {
         Self::Recovery,
         Self::RecoveredFrom,
         Self::ConfirmedEnds,
+        Self::Damaged,
     ];
 
     pub fn file(self) -> &'static str {
@@ -91,6 +94,7 @@ impl Note {
             Self::Recovery => "recovery",
             Self::RecoveredFrom => "recovered-from",
             Self::ConfirmedEnds => "confirmed-ends",
+            Self::Damaged => "damaged",
         }
     }
 

@@ -11,10 +11,8 @@ use serde_json::Value;
 use crate::process::Process;
 use crate::restarts::{serves, until};
 
-#[tokio::test(flavor = "multi_thread")]
-async fn the_log_is_printed_with_large_payloads_and_without_the_secret() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let mut node = Process::alone(directory.path(), &[]);
+/// Starts a workflow whose input gets a file of its own, and returns that text.
+pub async fn start_large_workflow(node: &Process) -> String {
     until("the node serves", async || serves(&node.api.to_string()).await).await;
     let text = "kettle ".repeat(50_000);
     let (metadata, data) = ([("encoding".into(), "json/plain".into())].into(), format!("[\n{text:?}\n]").into());
@@ -28,6 +26,14 @@ async fn the_log_is_printed_with_large_payloads_and_without_the_secret() {
     };
     let mut client = WorkflowServiceClient::connect(format!("http://{}", node.api)).await.expect("it serves");
     client.start_workflow_execution(request).await.expect("it starts");
+    text
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_log_is_printed_with_large_payloads_and_without_the_secret() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let mut node = Process::alone(directory.path(), &[]);
+    let text = start_large_workflow(&node).await;
     node.kill();
 
     let mut command = Command::new(env!("CARGO_BIN_EXE_everstep"));

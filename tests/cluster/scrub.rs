@@ -1,4 +1,4 @@
-//! Tests that `everstep cluster scrub` can compare replicas while they are being written to.
+//! Tests that `everstep cluster scrub` can compare replicas while they are being written to, and finds damage on disk.
 
 use everstep::config::Config;
 use everstep::node::Node;
@@ -6,7 +6,7 @@ use futures::future::{join_all, try_join_all};
 use tokio::process::Command;
 use tokio_util::sync::CancellationToken;
 
-use crate::in_process::{configs, starts};
+use crate::in_process::{configs, starts, TIMEOUT};
 use crate::process::Process;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -43,4 +43,31 @@ async fn replicas_are_compared_under_load() {
     stop.cancel();
     load.await.expect("no start fails");
     join_all(nodes.into_iter().map(Node::shutdown)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_with_a_damaged_file_stops_and_stays_down() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let mut node = Process::alone(directory.path(), &[]);
+    crate::inspect::start_large_workflow(&node).await;
+    let mut scrub = Command::new(env!("CARGO_BIN_EXE_everstep"));
+    scrub.args(["cluster", "scrub", "--address", &node.peer.to_string()]);
+    assert!(scrub.output().await.expect("it runs").status.success());
+
+    let shards = fs_err::read_dir(node.data().join("state")).expect("it exists").flatten();
+    let files = shards.flat_map(|shard| fs_err::read_dir(shard.path().join("gen-1"))).flatten().flatten();
+    let blob = files.map(|file| file.path()).find(|path| path.extension().is_some_and(|kind| kind == "blob"));
+    let blob = blob.expect("the input has a file");
+    let mut bytes = fs_err::read(&blob).expect("it is read");
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 1;
+    fs_err::write(&blob, bytes).expect("it is written");
+
+    let done = scrub.output().await.expect("it runs");
+    let text = String::from_utf8_lossy(&done.stdout);
+    assert!(done.status.code() == Some(2) && text.contains("its disk is damaged"), "{text}");
+    assert_eq!(node.wait(TIMEOUT).await, Some(Some(70)));
+    node.restart(&[]);
+    assert_eq!(node.wait(TIMEOUT).await, Some(Some(1)));
+    assert!(node.log().contains("a scrub has found damage"), "{}", node.log());
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use everstep_base::blocking;
 use everstep_raft::{Group, ReadView};
+use everstep_storage::identity::Note;
 use everstep_storage::{fatal, StoreError};
 use futures::future::try_join_all;
 use proto::everstep::admin::v1::ShardDigest;
@@ -50,12 +51,13 @@ pub(crate) async fn after_entry(server: &Server, shard: u32, index: u64) -> Resu
     digest(shard, rows).await
 }
 
-/// Stops the node if a replica's files are damaged, as a read of the damaged rows would.
+/// Stops the node if a replica's files are damaged, and keeps a supervisor from starting it again.
 async fn verify_files(server: &Server, group: &Group) -> Result<(), Status> {
     let store = group.store().clone();
     match blocking::spawn(move || store.verify_files()).await.map_err(|error| Status::internal(error.to_string()))? {
         Err(damage @ StoreError::Corrupt { .. }) => {
             let answer = Status::data_loss(format!("its disk is damaged, and it stops; replace it ({damage})"));
+            server.write_note(Note::Damaged, damage.to_string()).await.ok();
             server.tasks.spawn("stop after damage", async move {
                 sleep(STOP_DELAY).await;
                 fatal::stop("verifying a state store", damage)
