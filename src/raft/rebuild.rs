@@ -65,9 +65,9 @@ impl Rebuild {
         self.store().receive(manifest)
     }
 
-    /// Replaces the rows by those of a snapshot, and checks them: versions before 0.4.0 hashed files that were damaged already.
+    /// Replaces the rows by those of a snapshot.
     pub fn install(&mut self, checkpoint: &Arc<Checkpoint>) -> Result<(), StoreError> {
-        self.change_rows(|store| store.install(checkpoint).and_then(|()| store.verify_files()))
+        self.change_rows(|store| store.install(checkpoint))
     }
 
     /// Changes the rows by other means than log entries.

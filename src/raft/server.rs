@@ -167,7 +167,9 @@ impl Raft for Service {
             }
             receiver = run_blocking(move || receiver.write(&data).map(|()| receiver)).await?.map_err(failed)?;
         }
-        let checkpoint = run_blocking(move || receiver.finish()).await?.map_err(failed)?;
+        let finished = run_blocking(move || receiver.finish()).await?;
+        let warn = |error: &StoreError| tracing::warn!(shard = header.shard, from, %error, "refusing a snapshot");
+        let checkpoint = finished.inspect_err(warn).map_err(failed)?;
         tracing::info!(shard = header.shard, last = ?checkpoint.last(), "received a snapshot");
         let vote = codec::vote_from_peer(header.vote.as_ref());
         groups.check_snapshot(&group, &vote, checkpoint.manifest()).await?;

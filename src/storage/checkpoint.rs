@@ -127,7 +127,8 @@ impl HashCache {
             let file = match known.get(&key) {
                 Some(file) => file.clone(),
                 None => {
-                    let hash = hash_file(&entry.path(), function, checksums.get(&name))?.to_vec().into();
+                    let written = file_checksums::number(&name).and_then(|number| *checksums.get(&number)?);
+                    let hash = hash_file(&entry.path(), function, written)?.to_vec().into();
                     SnapshotFile { name, size, hash, hash_function: function.into() }
                 }
             };
@@ -142,13 +143,13 @@ impl HashCache {
     }
 }
 
-fn hash_file(path: &Path, function: HashFunction, written: Option<&u32>) -> std::io::Result<[u8; 32]> {
+fn hash_file(path: &Path, function: HashFunction, written: Option<u32>) -> std::io::Result<[u8; 32]> {
     let mut file = fs_err::File::open(path)?;
     let (mut hash, mut checksum) = (FileHash::new(function), 0);
     let mut buffer = vec![0; 256 << 10];
     loop {
         match file.read(&mut buffer)? {
-            0 if written.is_none_or(|written| *written == checksum) => return Ok(hash.finish()),
+            0 if written.is_none_or(|written| written == checksum) => return Ok(hash.finish()),
             0 => return Err(std::io::Error::other(format!("{} is damaged; replace this node", path.display()))),
             length => {
                 hash.update(&buffer[..length]);

@@ -19,14 +19,16 @@ const FIRST_WITH_LENGTH: u64 = 1 << 13;
 const END_OF_TABLE: u64 = 1;
 const CHECKSUM_OF_TABLE: u64 = 7;
 
+type Checksums = BTreeMap<u64, Option<u32>>;
+
 /// Makes RocksDB record a CRC-32C of each file.
 pub(super) fn enable(options: &mut Options) {
     let enabled = options.get_options_from_string("file_checksum_gen_factory=FileChecksumGenCrc32cFactory");
     *options = enabled.expect("RocksDB has this option");
 }
 
-/// Returns the checksums of the database in `directory`, by file name. Files of versions before 0.4.0 have none.
-pub(super) fn read(directory: &Path) -> io::Result<BTreeMap<String, u32>> {
+/// Returns the checksums of the database in `directory`, by file number. Files of versions before 0.4.0 have none.
+pub(super) fn read(directory: &Path) -> io::Result<Checksums> {
     let manifest = fs_err::read(directory.join(fs_err::read_to_string(directory.join("CURRENT"))?.trim()))?;
     let mut checksums = BTreeMap::new();
     let read = wal::writes(&manifest)
@@ -35,13 +37,24 @@ pub(super) fn read(directory: &Path) -> io::Result<BTreeMap<String, u32>> {
         .ok_or_else(|| io::Error::other(format!("the manifest in {} is damaged", directory.display())))
 }
 
+/// Returns the highest number of a file that lacks a checksum, or may lack one.
+pub(super) fn last_without(directory: &Path) -> Option<u64> {
+    let Ok(checksums) = read(directory) else { return Some(u64::MAX) };
+    checksums.into_iter().rfind(|(_, checksum)| checksum.is_none()).map(|(number, _)| number)
+}
+
+/// Returns the number of a table or blob file.
+pub(super) fn number(name: &str) -> Option<u64> {
+    name.strip_suffix(".sst").or(name.strip_suffix(".blob"))?.parse().ok()
+}
+
 /// The unread fields of one change of the manifest.
 struct Fields<'f>(&'f [u8]);
 
 impl<'f> Fields<'f> {
-    fn add_checksums(&mut self, checksums: &mut BTreeMap<String, u32>) -> Option<()> {
+    fn add_checksums(&mut self, checksums: &mut Checksums) -> Option<()> {
         while !self.0.is_empty() {
-            let (name, checksum) = match self.number()? {
+            let (number, checksum) = match self.number()? {
                 NEW_TABLE => self.table()?,
                 NEW_BLOB_FILE => self.blob_file()?,
                 tag => {
@@ -49,12 +62,12 @@ impl<'f> Fields<'f> {
                     continue;
                 }
             };
-            checksums.extend(checksum.try_into().ok().map(|bytes| (name, u32::from_be_bytes(bytes))));
+            checksums.insert(number, checksum.try_into().ok().map(u32::from_be_bytes));
         }
         Some(())
     }
 
-    fn table(&mut self) -> Option<(String, &'f [u8])> {
+    fn table(&mut self) -> Option<(u64, &'f [u8])> {
         let [_level, number, _size] = [self.number()?, self.number()?, self.number()?];
         // The ranges of keys and of sequence numbers.
         self.skip(0, 2)?;
@@ -62,19 +75,19 @@ impl<'f> Fields<'f> {
         let mut checksum = &[][..];
         loop {
             match self.number()? {
-                END_OF_TABLE => return Some((format!("{number:06}.sst"), checksum)),
+                END_OF_TABLE => return Some((number, checksum)),
                 CHECKSUM_OF_TABLE => checksum = self.bytes()?,
                 _ => self.skip(0, 1)?,
             }
         }
     }
 
-    fn blob_file(&mut self) -> Option<(String, &'f [u8])> {
+    fn blob_file(&mut self) -> Option<(u64, &'f [u8])> {
         let number = self.number()?;
         // The count and size of its values, and the name of the checksum's function.
         self.skip(2, 1)?;
         let (checksum, _end) = (self.bytes()?, self.number()?);
-        Some((format!("{number:06}.blob"), checksum))
+        Some((number, checksum))
     }
 
     fn skip_field(&mut self, tag: u64) -> Option<()> {
@@ -108,6 +121,9 @@ impl<'f> Fields<'f> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
     use crate::generation::Generation;
     use crate::{Resources, StorageConfig};
 
@@ -124,14 +140,13 @@ mod tests {
             }
             generation.compact().expect("compacted");
             drop(generation);
-            let mut found = super::read(directory.path()).expect("the manifest is whole");
-            found.retain(|name, _| directory.path().join(name).exists());
-            let files = fs_err::read_dir(directory.path()).expect("it exists").flatten().filter_map(|file| {
-                let name = file.file_name().into_string().ok().filter(|name| crate::checkpoint::is_immutable(name))?;
-                Some((name, crc32c::crc32c(&fs_err::read(file.path()).ok()?)))
-            });
-            assert_eq!(found, files.collect());
-            assert!([".sst", ".blob"].iter().all(|kind| found.keys().any(|name| name.ends_with(kind))), "{found:?}");
+            let (found, mut kinds) = (read(directory.path()).expect("the manifest is whole"), BTreeSet::new());
+            for file in fs_err::read_dir(directory.path()).expect("it exists").flatten() {
+                let Some(number) = number(&file.file_name().to_string_lossy()) else { continue };
+                assert_eq!(found[&number], Some(crc32c::crc32c(&fs_err::read(file.path()).expect("it is read"))));
+                kinds.insert(file.path().extension().map(ToOwned::to_owned));
+            }
+            assert_eq!((kinds.len(), last_without(directory.path())), (2, None));
         }
     }
 }

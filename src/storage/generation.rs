@@ -26,6 +26,8 @@ pub(super) struct Generation {
     pub(super) deleted: DeletedBytes,
     pub(super) own_slots: RwLock<Option<OwnSlots>>,
     pub(super) waits: Arc<DiskWaits>,
+    /// The highest number of a file that had no checksum and was never verified when the database was opened.
+    pub(super) last_unchecked: Option<u64>,
     disk: Mutex<DiskState>,
     collects_blobs: Mutex<bool>,
     directory: RemovableDirectory,
@@ -39,6 +41,7 @@ impl Generation {
             queue_heads: QueueHeads::default(),
             deleted: DeletedBytes::default(),
             waits: Arc::default(),
+            last_unchecked: super::verification::last_unchecked(&directory),
             disk: Mutex::new(DiskState::Enough),
             collects_blobs: Mutex::new(false),
             directory: RemovableDirectory::new(directory),
@@ -124,6 +127,10 @@ impl Generation {
     pub(super) fn file_bytes(&self) -> u64 {
         let bytes = |property| self.db.property_int_value(property).ok().flatten().unwrap_or_default();
         bytes("rocksdb.live-sst-files-size") + bytes("rocksdb.live-blob-file-size")
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        self.directory.path()
     }
 
     pub(super) fn retire(&self) {

@@ -51,7 +51,7 @@ pub enum Note {
     RecoveredFrom,
     /// The ends of this removed node's logs, once its cluster has confirmed that it has them.
     ConfirmedEnds,
-    /// The damage that a scrub has found.
+    /// The damage that this node has found in its files.
     Damaged,
 }
 

@@ -7,7 +7,7 @@ use proto::everstep::peer::v1::SnapshotManifest;
 
 use super::checkpoint::write_manifest;
 use super::generation::RemovableDirectory;
-use super::{Checkpoint, FileHash, StoreError};
+use super::{file_checksums, verification, Checkpoint, FileHash, Resources, StoreError};
 
 const FILES_MAX: usize = 100_000;
 
@@ -15,6 +15,7 @@ const FILES_MAX: usize = 100_000;
 pub struct SnapshotReceiver {
     directory: RemovableDirectory,
     manifest: SnapshotManifest,
+    resources: Resources,
     /// Number of complete files.
     done: usize,
     current: Option<Current>,
@@ -28,13 +29,17 @@ struct Current {
 
 impl SnapshotReceiver {
     /// Starts with an empty `directory`, which nothing else may use.
-    pub(super) fn new(directory: RemovableDirectory, manifest: SnapshotManifest) -> Result<Self, StoreError> {
+    pub(super) fn new(
+        directory: RemovableDirectory,
+        manifest: SnapshotManifest,
+        resources: Resources,
+    ) -> Result<Self, StoreError> {
         directory.retire();
         let plain = |name: &str| !name.is_empty() && !name.contains(['/', '\\', '\0']) && !name.starts_with('.');
         if manifest.files.len() > FILES_MAX || !manifest.files.iter().all(|file| plain(&file.name)) {
             return Err(StoreError::corrupt("snapshot manifest", "invalid file names, or too many files"));
         }
-        Ok(Self { directory, manifest, done: 0, current: None })
+        Ok(Self { directory, manifest, resources, done: 0, current: None })
     }
 
     pub fn write(&mut self, mut data: &[u8]) -> Result<(), StoreError> {
@@ -79,11 +84,15 @@ impl SnapshotReceiver {
         Ok(())
     }
 
-    /// Checks that the snapshot is complete, and writes its manifest durably.
+    /// Checks that the snapshot is complete and undamaged, and writes its manifest durably.
     pub fn finish(mut self) -> Result<Arc<Checkpoint>, StoreError> {
         self.open_next()?;
         if self.current.is_some() || self.done < self.manifest.files.len() {
             return Err(StoreError::corrupt("snapshot", "incomplete transfer"));
+        }
+        // The hash of a file without a checksum may be that of a damaged file.
+        if file_checksums::last_without(self.directory.path()).is_some() {
+            verification::scan(self.directory.path(), &self.resources, &Default::default())?;
         }
         write_manifest(self.directory.path(), &self.manifest)?;
         Ok(Arc::new(Checkpoint::new(self.directory, self.manifest)))

@@ -306,7 +306,7 @@ impl StateStore {
     pub fn receive(&self, manifest: peer::SnapshotManifest) -> Result<SnapshotReceiver, StoreError> {
         let directory = self.directory.join(format!("tmp-{}", self.number()));
         create_dir(&directory).map_err(|error| StoreError::io("receiving a snapshot", error))?;
-        SnapshotReceiver::new(RemovableDirectory::new(directory), manifest)
+        SnapshotReceiver::new(RemovableDirectory::new(directory), manifest, self.resources.clone())
     }
 
     /// Replaces all rows by those of `checkpoint`, and keeps it as the newest snapshot. Atomic even if the node crashes meanwhile.

@@ -1,42 +1,72 @@
 //! Looks for damage in a state store's files. Ordinary reads cannot, because caches answer them.
 
+use std::path::Path;
+
 use rocksdb::{ErrorKind, ReadOptions, DB};
+use tokio_util::sync::CancellationToken;
 
 use super::checkpoint::is_immutable;
 use super::generation::RemovableDirectory;
-use super::{SnapshotReader, StateStore, StoreError};
+use super::{file_checksums, Resources, SnapshotReader, StateStore, StoreError};
 
 const READAHEAD_BYTES: usize = 2 << 20;
+/// In a generation's directory: the number of the last file without a checksum that was read through.
+const CHECKED: &str = "CHECKED";
 
 impl StateStore {
-    /// Reads all rows, indexes and filters from the disk, through a second database on links to the same files, and the other files
-    /// of the newest snapshot. Returns [`StoreError::Corrupt`] if a checksum does not match.
-    pub fn verify_files(&self) -> Result<(), StoreError> {
+    /// Reads all rows from the disk, and the other files of the newest snapshot. Returns [`StoreError::Corrupt`] if they are damaged.
+    pub fn verify_files(&self, stop: &CancellationToken) -> Result<(), StoreError> {
+        let generation = self.generation();
         let links = RemovableDirectory::new(self.begin_checkpoint()?.directory);
         links.retire();
-        if let Some(snapshot) = self.checkpoint() {
-            let names = snapshot.manifest().files.iter().map(|file| file.name.clone());
-            let others = Vec::from_iter(names.filter(|name| !is_immutable(name) || !links.path().join(name).exists()));
-            let mut reader = SnapshotReader::of_files(snapshot, &others);
-            while reader.read(READAHEAD_BYTES)?.is_some() {}
+        let verified = scan(links.path(), &self.resources, stop).and_then(|()| self.verify_snapshot(links.path()));
+        // Damage is reported once, so that an operator can let the node go on with it.
+        if let (Some(last), Ok(()) | Err(StoreError::Corrupt { .. })) = (generation.last_unchecked, &verified) {
+            fs_err::write(generation.path().join(CHECKED), last.to_string()).ok();
         }
-        let scan = || {
-            let db = DB::open_for_read_only(&self.resources.uncached_options(links.path()), links.path(), false)?;
-            let mut options = ReadOptions::default();
-            options.fill_cache(false);
-            options.set_readahead_size(READAHEAD_BYTES);
-            let mut rows = db.raw_iterator_opt(options);
-            rows.seek_to_first();
-            while rows.valid() {
-                rows.next();
-            }
-            rows.status()
-        };
-        scan().map_err(|error| match error.kind() {
-            ErrorKind::Corruption => StoreError::corrupt("state store", error),
-            _ => StoreError::io("verifying a state store", error),
-        })
+        verified
     }
+
+    /// Returns true if the store was opened with files that lack a checksum, and that `verify_files` has never read.
+    pub fn has_unchecked_files(&self) -> bool {
+        self.generation().last_unchecked.is_some()
+    }
+
+    fn verify_snapshot(&self, verified: &Path) -> Result<(), StoreError> {
+        let Some(snapshot) = self.checkpoint() else { return Ok(()) };
+        let names = snapshot.manifest().files.iter().map(|file| file.name.clone());
+        let others = Vec::from_iter(names.filter(|name| !is_immutable(name) || !verified.join(name).exists()));
+        let mut reader = SnapshotReader::of_files(snapshot, &others);
+        while reader.read(READAHEAD_BYTES)?.is_some() {}
+        Ok(())
+    }
+}
+
+/// Returns the highest number of a file in a generation's directory that nothing has checked.
+pub(super) fn last_unchecked(directory: &Path) -> Option<u64> {
+    let checked = fs_err::read_to_string(directory.join(CHECKED)).ok().and_then(|text| text.parse::<u64>().ok());
+    file_checksums::last_without(directory).filter(|last| checked < Some(*last))
+}
+
+/// Reads all rows, indexes and filters of the closed database in `directory`, which makes RocksDB check them.
+pub(super) fn scan(directory: &Path, resources: &Resources, stop: &CancellationToken) -> Result<(), StoreError> {
+    let failed = |error: rocksdb::Error| match error.kind() {
+        ErrorKind::Corruption => StoreError::corrupt("state store", error),
+        _ => StoreError::io("verifying a state store", error),
+    };
+    let db = DB::open_for_read_only(&resources.uncached_options(directory), directory, false).map_err(failed)?;
+    let mut options = ReadOptions::default();
+    options.fill_cache(false);
+    options.set_readahead_size(READAHEAD_BYTES);
+    let mut rows = db.raw_iterator_opt(options);
+    rows.seek_to_first();
+    while rows.valid() {
+        if stop.is_cancelled() {
+            return Err(StoreError::io("verifying a state store", "it was canceled"));
+        }
+        rows.next();
+    }
+    rows.status().map_err(failed)
 }
 
 #[cfg(test)]
@@ -70,7 +100,10 @@ mod tests {
             let file = file.expect("it opens");
             for (offset, byte) in bytes.into_iter().enumerate().step_by(step) {
                 file.write_all_at(&[!byte], offset as u64).expect("damaged");
-                assert!(matches!(store.verify_files(), Err(StoreError::Corrupt { .. })), "{path:?} at {offset}");
+                assert!(
+                    matches!(store.verify_files(&Default::default()), Err(StoreError::Corrupt { .. })),
+                    "{path:?} at {offset}"
+                );
                 let snapshot = store.finish_checkpoint(store.begin_checkpoint().expect("linked"));
                 assert!(snapshot.is_err_and(|error| error.to_string().contains("is damaged")), "{path:?} at {offset}");
                 file.write_all_at(&[byte], offset as u64).expect("mended");
@@ -80,9 +113,51 @@ mod tests {
         assert!(damaged > 10, "only {damaged} places");
         let folders = || fs_err::read_dir(directory.path()).expect("it exists").count();
         let (snapshot, before) = (store.finish_checkpoint(store.begin_checkpoint().expect("linked")), folders());
-        store.verify_files().expect("the files are whole");
+        store.verify_files(&Default::default()).expect("the files are whole");
         assert_eq!(folders(), before, "the links are removed");
         fs_err::write(snapshot.expect("the files are whole").directory().join("CURRENT"), "").expect("damaged");
-        assert!(matches!(store.verify_files(), Err(StoreError::Corrupt { .. })));
+        assert!(matches!(store.verify_files(&Default::default()), Err(StoreError::Corrupt { .. })));
+    }
+
+    /// Writes a state store as versions before 0.4.0 did, and returns its blob file.
+    fn write_without_checksums(directory: &std::path::Path) -> std::path::PathBuf {
+        let (mut options, generation) = (rocksdb::Options::default(), directory.join("gen-1"));
+        options.create_if_missing(true);
+        options.set_enable_blob_files(true);
+        options.set_min_blob_size(4096);
+        let db = rocksdb::DB::open(&options, &generation).expect("it opens");
+        db.put(b"key", [7; 8192]).and_then(|()| db.flush()).expect("written");
+        let files = fs_err::read_dir(generation).expect("it exists").flatten().map(|file| file.path());
+        files.filter(|path| path.extension().is_some_and(|it| it == "blob")).max().expect("the value has a file")
+    }
+
+    #[test]
+    fn files_of_earlier_versions_are_read_through_once_and_when_they_are_received() {
+        let (directory, other) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
+        let open = |path| StateStore::open(path, &Resources::new(StorageConfig::default())).expect("it opens");
+        assert!(!open(other.path()).has_unchecked_files());
+        for is_damaged in [false, true] {
+            let blob = std::fs::File::options().write(true).open(write_without_checksums(directory.path()));
+            blob.and_then(|blob| blob.write_all_at(&[7 + u8::from(is_damaged)], 4000)).expect("written");
+            let store = open(directory.path());
+            let snapshot = store.finish_checkpoint(store.begin_checkpoint().expect("linked")).expect("it cannot tell");
+            let mut receiver = open(other.path()).receive(snapshot.manifest().clone()).expect("there is room");
+            let mut reader = crate::SnapshotReader::new(snapshot);
+            while let Some(chunk) = reader.read(1 << 20).expect("the hashes match") {
+                receiver.write(&chunk).expect("the hashes match");
+            }
+            assert_eq!(matches!(receiver.finish(), Err(StoreError::Corrupt { .. })), is_damaged);
+
+            assert!(store.has_unchecked_files());
+            assert_eq!(store.verify_files(&Default::default()).is_err(), is_damaged);
+            drop((store, reader));
+            assert!(!open(directory.path()).has_unchecked_files());
+            // The next round stands for a rollback, and needs a snapshot of its own.
+            for entry in fs_err::read_dir(directory.path()).expect("it exists").flatten() {
+                if entry.file_name().to_string_lossy().starts_with("snap-") {
+                    fs_err::remove_dir_all(entry.path()).expect("removed");
+                }
+            }
+        }
     }
 }

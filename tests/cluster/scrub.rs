@@ -69,5 +69,5 @@ async fn a_node_with_a_damaged_file_stops_and_stays_down() {
     assert_eq!(node.wait(TIMEOUT).await, Some(Some(70)));
     node.restart(&[]);
     assert_eq!(node.wait(TIMEOUT).await, Some(Some(1)));
-    assert!(node.log().contains("a scrub has found damage"), "{}", node.log());
+    assert!(node.log().contains("this node has found damage"), "{}", node.log());
 }

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use everstep_base::blocking;
 use everstep_raft::{Group, ReadView};
-use everstep_storage::identity::Note;
-use everstep_storage::{fatal, StoreError};
+use everstep_storage::StoreError;
 use futures::future::try_join_all;
 use proto::everstep::admin::v1::ShardDigest;
 use statemachine::op::{op, Op, Tick};
@@ -14,6 +13,7 @@ use statemachine::standby;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 
+use crate::health::damage;
 use crate::Server;
 
 /// How long to wait for a replica to reach the log index at which its digest was requested.
@@ -21,8 +21,6 @@ const REACHED_WITHIN: Duration = Duration::from_secs(30);
 /// Number of filler entries that are proposed at once, so that distant voters do not cost a round trip for each.
 const FILLERS_MAX: usize = 8;
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-/// How long a node that has found damage runs on, so that its answer reaches the operator.
-const STOP_DELAY: Duration = Duration::from_secs(1);
 
 /// Returns the current digest of every local replica.
 pub(crate) async fn current(server: &Server) -> Result<Vec<ShardDigest>, Status> {
@@ -47,25 +45,13 @@ pub(crate) async fn after_entry(server: &Server, shard: u32, index: u64) -> Resu
     let late = |_| Status::deadline_exceeded(format!("the replica has not applied entry {index} in time"));
     let rows = reached.await.map_err(late)?;
     let rows = rows.ok_or_else(|| Status::out_of_range("the replica has already applied more"))?;
-    verify_files(server, &group).await?;
+    damage::verify(server, &group).await.map_err(|error| match error {
+        StoreError::Corrupt { .. } => Status::data_loss(format!(
+            "its disk is damaged, and it stops; see docs/repair.md#a-node-with-damaged-data ({error})"
+        )),
+        _ => Status::internal(error.to_string()),
+    })?;
     digest(shard, rows).await
-}
-
-/// Stops the node if a replica's files are damaged, and keeps a supervisor from starting it again.
-async fn verify_files(server: &Server, group: &Group) -> Result<(), Status> {
-    let store = group.store().clone();
-    match blocking::spawn(move || store.verify_files()).await.map_err(|error| Status::internal(error.to_string()))? {
-        Err(damage @ StoreError::Corrupt { .. }) => {
-            let answer = Status::data_loss(format!("its disk is damaged, and it stops; replace it ({damage})"));
-            server.write_note(Note::Damaged, damage.to_string()).await.ok();
-            server.tasks.spawn("stop after damage", async move {
-                sleep(STOP_DELAY).await;
-                fatal::stop("verifying a state store", damage)
-            });
-            Err(answer)
-        }
-        verified => verified.map_err(|error| Status::internal(error.to_string())),
-    }
 }
 
 /// Proposes filler entries while this node leads the shard, until the replica has applied `index`. Never

@@ -7,11 +7,13 @@
 //!                      ─► suspects, only_copy: find the nodes that may have writes which such a disk has forgotten
 //!                      ─► alarms: lasting problems, for the log, metrics and the gRPC health service
 //!   fitness, every second ─► a node that cannot do its work gives up its shards
+//!   damage, at a scrub or after an upgrade ─► a node with a damaged file stops
 //!   replaced, removed ─► alarms for entries that may have been acknowledged, and that the cluster lacks
 //!   status, problems, survival: what operators see            liveness: what "up" and "up to date" mean
 //! ```
 
 pub(crate) mod alarms;
+pub(crate) mod damage;
 mod divergence;
 mod fitness;
 pub(crate) mod links;

@@ -9,7 +9,7 @@
 //! simply runs the same steps again.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -83,7 +83,7 @@ pub enum BootstrapError {
 /// Returns when this node has its replicas, every shard has a leader, and the first namespaces exist.
 #[boxed]
 pub async fn bootstrap(server: &Arc<Server>, plan: &Bootstrap) -> Result<(), BootstrapError> {
-    refuse_if_damaged(&plan.data_dir)?;
+    health::damage::refusal(&plan.data_dir)?.map_or(Ok(()), |why| Err(BootstrapError::Refused(why)))?;
     super::recover::finish(server, &[other_addresses(server, plan), plan.pods.clone()].concat()).await?;
     let earlier = origin::load(server, plan).await?;
     super::superseded::refuse_if_given_up(&plan.data_dir, server.directory.uuid().as_deref())?;
@@ -137,6 +137,7 @@ pub async fn bootstrap(server: &Arc<Server>, plan: &Bootstrap) -> Result<(), Boo
         check_admission_again(server, plan).await?;
     }
     start_data_shards(server, plan).await?;
+    health::damage::verify_old_files(server);
     server.tasks.spawn("replicas", replicas::keep(server.clone()));
     put_node(server, plan).await?;
     for shard in server.directory.data_shards() {
@@ -156,14 +157,6 @@ pub async fn bootstrap(server: &Arc<Server>, plan: &Bootstrap) -> Result<(), Boo
     }
     server.starting_since.lock().take();
     Ok(())
-}
-
-fn refuse_if_damaged(data_dir: &Path) -> Result<(), BootstrapError> {
-    let Some(damage) = Note::Damaged.read(data_dir)? else { return Ok(()) };
-    Err(BootstrapError::Refused(format!(
-        "a scrub has found damage ({damage}): replace this node. If the cluster cannot do without it, delete {}",
-        data_dir.join(Note::Damaged.file()).display()
-    )))
 }
 
 fn create_namespaces_later(server: &Arc<Server>, plan: &Bootstrap) {

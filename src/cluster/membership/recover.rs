@@ -83,7 +83,7 @@ impl Recovery {
             let ancestors =
                 tables::lineage(&replica.rows())?.into_iter().filter(|split| split.parent != shard).collect();
             let surveyed = SurveyedReplica { shard, last, time: tables::shard_time(&replica.rows())?, ancestors };
-            match replica.store().verify_files() {
+            match replica.store().verify_files(&Default::default()) {
                 Err(damage @ StoreError::Corrupt { .. }) => damaged.push((surveyed, damage)),
                 verified => verified.map(|()| survey.replicas.push(surveyed))?,
             }
