@@ -115,10 +115,15 @@ impl HashCache {
     }
 
     /// Lists the files of a checkpoint directory and forgets the hashes of files that are gone. New files are hashed with `function`,
-    /// unless they have changed since they were written, which is an error.
-    pub(super) fn list(&self, directory: &Path, function: HashFunction) -> std::io::Result<Vec<SnapshotFile>> {
+    /// unless they have changed since they were written, which is an error. If one has no checksum, `scan` must find it whole.
+    pub(super) fn list(
+        &self,
+        directory: &Path,
+        function: HashFunction,
+        scan: impl FnOnce() -> Result<(), StoreError>,
+    ) -> std::io::Result<Vec<SnapshotFile>> {
         let (known, checksums) = (self.0.lock().clone(), file_checksums::read(directory)?);
-        let (mut files, mut hashes) = (Vec::new(), BTreeMap::new());
+        let (mut files, mut hashes, mut lacks_checksum) = (Vec::new(), BTreeMap::new(), false);
         for entry in fs_err::read_dir(directory)? {
             let entry = entry?;
             let name = entry.file_name().to_string_lossy().into_owned();
@@ -128,6 +133,7 @@ impl HashCache {
                 Some(file) => file.clone(),
                 None => {
                     let written = file_checksums::number(&name).and_then(|number| *checksums.get(&number)?);
+                    lacks_checksum |= written.is_none() && is_immutable(&name);
                     let hash = hash_file(&entry.path(), function, written)?.to_vec().into();
                     SnapshotFile { name, size, hash, hash_function: function.into() }
                 }
@@ -136,6 +142,9 @@ impl HashCache {
                 hashes.insert(key, file.clone());
             }
             files.push(file);
+        }
+        if lacks_checksum {
+            scan()?;
         }
         files.sort_by(|a, b| a.name.cmp(&b.name));
         *self.0.lock() = hashes;

@@ -284,11 +284,15 @@ impl StateStore {
             fs_err::remove_dir_all(&unfinished.directory).map_err(io)?;
             return Ok(newer);
         }
+        let scan = || super::verification::scan(&unfinished.directory, &self.resources, &Default::default());
         let manifest = peer::SnapshotManifest {
             last: progress.applied.map(|id| peer::LogId { term: id.term, leader: id.leader, index: id.index }),
             membership: progress.meta.membership.unwrap_or_default(),
             terms: progress.meta.terms.unwrap_or_default(),
-            files: self.hashes.list(&unfinished.directory, file_hash::function_for(unfinished.format)).map_err(io)?,
+            files: self
+                .hashes
+                .list(&unfinished.directory, file_hash::function_for(unfinished.format), scan)
+                .map_err(io)?,
         };
         write_manifest(&unfinished.directory, &manifest)?;
         failpoint::hit("state.after_checkpoint").map_err(io)?;

@@ -73,7 +73,11 @@ pub(super) fn scan(directory: &Path, resources: &Resources, stop: &CancellationT
 mod tests {
     use std::os::unix::fs::FileExt;
 
-    use crate::{LogId, Resources, StateStore, StorageConfig, StoreError};
+    use proto::everstep::peer::v1::SnapshotManifest;
+
+    use super::*;
+    use crate::checkpoint::HashCache;
+    use crate::{Checkpoint, LogId, StorageConfig};
 
     #[test]
     fn damage_is_found_although_the_rows_are_cached_and_gets_into_no_snapshot() {
@@ -120,7 +124,7 @@ mod tests {
     }
 
     /// Writes a state store as versions before 0.4.0 did, and returns its blob file.
-    fn write_without_checksums(directory: &std::path::Path) -> std::path::PathBuf {
+    fn write_without_checksums(directory: &Path) -> std::path::PathBuf {
         let (mut options, generation) = (rocksdb::Options::default(), directory.join("gen-1"));
         options.create_if_missing(true);
         options.set_enable_blob_files(true);
@@ -132,17 +136,23 @@ mod tests {
     }
 
     #[test]
-    fn files_of_earlier_versions_are_read_through_once_and_when_they_are_received() {
+    fn files_of_earlier_versions_are_read_through_once_and_before_they_are_hashed_or_received() {
         let (directory, other) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
         let open = |path| StateStore::open(path, &Resources::new(StorageConfig::default())).expect("it opens");
         assert!(!open(other.path()).has_unchecked_files());
+        // The second round stands for a rollback and another upgrade.
         for is_damaged in [false, true] {
             let blob = std::fs::File::options().write(true).open(write_without_checksums(directory.path()));
             blob.and_then(|blob| blob.write_all_at(&[7 + u8::from(is_damaged)], 4000)).expect("written");
             let store = open(directory.path());
-            let snapshot = store.finish_checkpoint(store.begin_checkpoint().expect("linked")).expect("it cannot tell");
-            let mut receiver = open(other.path()).receive(snapshot.manifest().clone()).expect("there is room");
-            let mut reader = crate::SnapshotReader::new(snapshot);
+            assert_eq!(store.finish_checkpoint(store.begin_checkpoint().expect("linked")).is_err(), is_damaged);
+
+            // An earlier version makes a snapshot of whatever it finds.
+            let links = store.begin_checkpoint().expect("linked").directory;
+            let files = HashCache::default().list(&links, Default::default(), || Ok(())).expect("they are read");
+            let manifest = SnapshotManifest { files, ..Default::default() };
+            let mut receiver = open(other.path()).receive(manifest.clone()).expect("there is room");
+            let mut reader = SnapshotReader::new(Checkpoint::new(RemovableDirectory::new(links), manifest).into());
             while let Some(chunk) = reader.read(1 << 20).expect("the hashes match") {
                 receiver.write(&chunk).expect("the hashes match");
             }
@@ -152,12 +162,6 @@ mod tests {
             assert_eq!(store.verify_files(&Default::default()).is_err(), is_damaged);
             drop((store, reader));
             assert!(!open(directory.path()).has_unchecked_files());
-            // The next round stands for a rollback, and needs a snapshot of its own.
-            for entry in fs_err::read_dir(directory.path()).expect("it exists").flatten() {
-                if entry.file_name().to_string_lossy().starts_with("snap-") {
-                    fs_err::remove_dir_all(entry.path()).expect("removed");
-                }
-            }
         }
     }
 }
