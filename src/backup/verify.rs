@@ -7,6 +7,7 @@ use anyhow::{bail, ensure, Context};
 use everstep_base::{blocking, boxed};
 use everstep_raft::StoppedNode;
 use everstep_storage::StorageConfig;
+use statemachine::split::FIRST_INDEX;
 
 use super::checks::{read_segment, FileChecks};
 use super::objects::{ShardObjects, SnapshotName};
@@ -27,6 +28,17 @@ impl Verified {
     /// Returns whether something can be restored, and nothing is lost.
     pub fn is_intact(&self) -> bool {
         self.problems.is_empty() && self.cluster.latest().is_some()
+    }
+
+    /// Returns the number of snapshots by versions before 0.4.0, whose hashes may be those of damaged files.
+    pub fn old_snapshots(&self) -> usize {
+        let snapshots = self.cluster.shards.iter().flat_map(|shard| &shard.snapshots);
+        // Later versions name their terms, except in the first snapshot of a split's child.
+        snapshots
+            .filter(|(name, manifest)| {
+                name.index > FIRST_INDEX && manifest.as_ref().is_some_and(|it| it.terms.is_empty())
+            })
+            .count()
     }
 }
 

@@ -37,7 +37,7 @@ pub(crate) fn refusal(data_dir: &Path) -> Result<Option<String>, StoreError> {
     let file = data_dir.join(Note::Damaged.file());
     Ok(Note::Damaged.read(data_dir)?.map(|damage| {
         format!(
-            "this node has found damage ({damage}): replace it. If the cluster cannot do without it, delete {}",
+            "this node has found damage ({damage}): replace it, and check the backup with `everstep backup verify --restore`. If the cluster cannot do without it, delete {}",
             file.display()
         )
     }))
