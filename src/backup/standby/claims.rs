@@ -394,7 +394,7 @@ mod tests {
         let location = folder.path().to_string_lossy();
         let storage = Storage::open(&location).expect("it exists");
         let claims = Claims { storage: &storage, primary: "p" };
-        claims.check_storage().await.expect("it is writable");
+        storage.raw().write(&format!("p/{PROGRESS}"), "{}".into()).await.expect("it is writable");
         let recovers = async |node_id, survivors: &[u64]| {
             let own = Survey { node_id, uuid: "p".into(), ..Survey::default() };
             claim_for_recovery(&location, &own, survivors, 0).await.is_ok()

@@ -72,7 +72,7 @@ pub(super) fn decide(own: &ThisNode<'_>, answers: &[GreetResponse]) -> Admission
         if member_state(&answer.state) == MemberState::Removed {
             return Admission::Removed;
         }
-        if answer.known && is_other_directory(&answer.incarnation, &own.incarnation) {
+        if answer.known && is_other_directory(&answer.incarnation, own.incarnation) {
             return Admission::Refused(other_directory(*node_id));
         }
         let origin = Origin::parse(&answer.origin);

@@ -30,6 +30,7 @@ use crate::{Server, SYSTEM_SHARD};
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 const ROUNDS_PER_WARNING: u64 = 20;
 const RECOVERIES_REMEMBERED: usize = 16;
+const LOG_READ_BYTES: usize = 4 << 20;
 const NO_CLUSTER: &str = "the node's data does not contain the cluster: it had not finished joining";
 const HALF_RECOVERED: &str =
     "the node has begun a recovery: start all survivors with that plan, or put back the copies of \
@@ -83,7 +84,7 @@ impl Recovery {
             let ancestors =
                 tables::lineage(&replica.rows())?.into_iter().filter(|split| split.parent != shard).collect();
             let surveyed = SurveyedReplica { shard, last, time: tables::shard_time(&replica.rows())?, ancestors };
-            match replica.store().verify_files(&Default::default()) {
+            match verify_log(&stopped, shard).and_then(|()| replica.store().verify_files(&Default::default())) {
                 Err(damage @ StoreError::Corrupt { .. }) => damaged.push((surveyed, damage)),
                 verified => verified.map(|()| survey.replicas.push(surveyed))?,
             }
@@ -163,6 +164,8 @@ impl Recovery {
         identity::Note::RecoveredFrom.write(&self.data_dir, &uuids.join(" "))?;
         if plan.survivors.len() > 1 {
             identity::Note::Recovery.write(&self.data_dir, &plan.encode())?;
+            // The plan keeps no damaged replica, and the other survivors wait for this node.
+            identity::Note::Damaged.remove(&self.data_dir)?;
         } else {
             identity::Note::Recovery.write(&self.data_dir, "")?;
             // Store the new UUID first, so that the lost nodes are ignored even if a later step crashes.
@@ -177,6 +180,16 @@ impl Recovery {
         }
         Ok(self.stopped.forget_divergence()?)
     }
+}
+
+/// Reads a shard's whole log. An entry that cannot be read counts as damage, whatever the reason.
+fn verify_log(stopped: &StoppedNode, shard: u32) -> Result<(), StoreError> {
+    let (log, mut next) = (stopped.log_store().shard(shard)?, 0);
+    let damaged = |error| StoreError::corrupt("log", error);
+    while let Some(last) = log.read(next, u64::MAX, LOG_READ_BYTES).map_err(damaged)?.last() {
+        next = last.id.index + 1;
+    }
+    Ok(())
 }
 
 /// Returns the UUIDs of the clusters that a node was recovered from. Their nodes are given up, also those that it has never heard of.

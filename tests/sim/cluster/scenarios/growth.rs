@@ -346,8 +346,8 @@ pub async fn survivors_move() {
     require(failover::writes(&site).await, "progress", || "the recovered cluster takes no start".into());
 }
 
-/// The replica that a recovery would keep has a damaged payload, and another survivor has a whole one.
-pub async fn survivor_is_damaged() {
+/// The replica that a recovery would keep has a damaged payload in this folder, and another survivor has a whole one.
+pub async fn survivor_is_damaged(folder: &str) {
     let mut site = Site::new(1..=3, None).with_one_shard();
     bring_up(&site).await;
     let data = Vec::from_iter((0..8192).map(|_| world::random(|random| random.below(256)) as u8)).into();
@@ -356,13 +356,15 @@ pub async fn survivor_is_damaged() {
         ..load::order("large", "nobody")
     };
     within(5, client(1).start_workflow_execution(request)).await.expect("all nodes work");
+    // A replica does not open without its last entry.
+    load::start_order(client(1), "later", "nobody").await.expect("all nodes work");
     seconds(1).await;
     faults::inject([1, 2, 3].map(Fault::Killed)).await;
     faults::heal();
     site.nodes.pop();
     site.forget_founders();
     let chosen = plan_of_all(&site).kept[&1].node;
-    let files = std::fs::read_dir(machines::data_dir(chosen).join("state/1/gen-1")).expect("it exists").flatten();
+    let files = std::fs::read_dir(machines::data_dir(chosen).join(folder)).expect("it exists").flatten();
     let blob = files.map(|file| file.path()).find(|path| path.extension().is_some_and(|it| it == "blob"));
     let file = std::fs::File::options().write(true).open(blob.expect("the payload has a file"));
     file.and_then(|file| file.write_all_at(b"damage", 4000)).expect("it is writable");
