@@ -48,15 +48,7 @@ impl Recover {
         let node = config.node_id;
         let recovery = Recovery::open(&config.data_dir, node, &config.cluster_id)
             .with_context(|| format!("cannot recover node {node}"))?;
-        for (shard, damage) in recovery.damaged() {
-            eprintln!("warning: the replica of shard {shard} is damaged ({damage})");
-            match self.survey.is_some() || !self.with.is_empty() {
-                true => eprintln!("The survey leaves it out."),
-                false => {
-                    eprintln!("The node will stop when it meets the damage: prefer another survivor, or the backup.")
-                }
-            }
-        }
+        self.warn_of_damage(&recovery);
         if let Some(path) = &self.survey {
             fs_err::write(path, encode(recovery.survey()))?;
             return Ok(format!(
@@ -115,6 +107,16 @@ impl Recover {
         Ok(format!(
             "node {node} is now a cluster of its own: remove the other nodes from its `peers`, start it, and add new nodes with `join`"
         ))
+    }
+
+    fn warn_of_damage(&self, recovery: &Recovery) {
+        let outcome = match self.survey.is_some() || !self.with.is_empty() {
+            true => "The survey leaves it out.",
+            false => "The node will stop when it meets the damage: prefer another survivor, or the backup.",
+        };
+        for (shard, damage) in recovery.damaged() {
+            eprintln!("warning: the replica of shard {shard} is damaged ({damage})\n{outcome}");
+        }
     }
 
     /// Fails unless the operator vouches for each of the lost nodes that is `silent`.

@@ -13,7 +13,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use everstep_base::blocking;
 use everstep_raft::{Command, Origin, Replica, StoppedNode};
-use everstep_storage::{identity, record_cluster, LogId, LogStore, ReplicaDirectory, StorageConfig, StoreError};
+use everstep_storage::{
+    identity, record_cluster, LogId, LogStore, LogWatermark, ReplicaDirectory, StorageConfig, StoreError,
+};
 use futures::future::join_all;
 use proto::everstep::admin::v1::{AppliedHash, Survey, SurveyedReplica};
 use proto::Message;
@@ -60,6 +62,8 @@ impl Recovery {
         let stopped = StoppedNode::open(data_dir, node_id, StorageConfig::default())?;
         // After a crash, the latest rows exist only in the log.
         for shard in stopped.shards().into_iter().filter(|shard| stopped.directory(*shard).path().exists()) {
+            // A node whose log has lost entries would not start, after the others have deleted their replicas.
+            LogWatermark::open(stopped.directory(shard).path(), &*stopped.log_store().shard(shard)?)?;
             if let Err(error) = stopped.rebuild(shard)?.replay_own_log() {
                 tracing::warn!(shard, %error, "cannot apply the end of the shard's log");
             }
