@@ -100,17 +100,17 @@ mod tests {
                 Some("blob") => 5000,
                 _ => continue,
             };
-            let (bytes, file) = (fs_err::read(&path).expect("read"), std::fs::File::options().write(true).open(&path));
+            let (bytes, file) = (fs_err::read(&path).expect("read"), fs_err::File::options().write(true).open(&path));
             let file = file.expect("it opens");
             for (offset, byte) in bytes.into_iter().enumerate().step_by(step) {
-                file.write_all_at(&[!byte], offset as u64).expect("damaged");
+                file.file().write_all_at(&[!byte], offset as u64).expect("damaged");
                 assert!(
                     matches!(store.verify_files(&Default::default()), Err(StoreError::Corrupt { .. })),
                     "{path:?} at {offset}"
                 );
                 let snapshot = store.finish_checkpoint(store.begin_checkpoint().expect("linked"));
                 assert!(snapshot.is_err_and(|error| error.to_string().contains("is damaged")), "{path:?} at {offset}");
-                file.write_all_at(&[byte], offset as u64).expect("mended");
+                file.file().write_all_at(&[byte], offset as u64).expect("mended");
                 damaged += 1;
             }
         }
@@ -142,8 +142,8 @@ mod tests {
         assert!(!open(other.path()).has_unchecked_files());
         // The second round stands for a rollback and another upgrade.
         for is_damaged in [false, true] {
-            let blob = std::fs::File::options().write(true).open(write_without_checksums(directory.path()));
-            blob.and_then(|blob| blob.write_all_at(&[7 + u8::from(is_damaged)], 4000)).expect("written");
+            let blob = fs_err::File::options().write(true).open(write_without_checksums(directory.path()));
+            blob.and_then(|blob| blob.file().write_all_at(&[7 + u8::from(is_damaged)], 4000)).expect("written");
             let store = open(directory.path());
             assert_eq!(store.finish_checkpoint(store.begin_checkpoint().expect("linked")).is_err(), is_damaged);
 

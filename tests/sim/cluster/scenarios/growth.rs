@@ -364,10 +364,10 @@ pub async fn survivor_is_damaged(folder: &str) {
     site.nodes.pop();
     site.forget_founders();
     let chosen = plan_of_all(&site).kept[&1].node;
-    let files = std::fs::read_dir(machines::data_dir(chosen).join(folder)).expect("it exists").flatten();
+    let files = fs_err::read_dir(machines::data_dir(chosen).join(folder)).expect("it exists").flatten();
     let blob = files.map(|file| file.path()).find(|path| path.extension().is_some_and(|it| it == "blob"));
-    let file = std::fs::File::options().write(true).open(blob.expect("the payload has a file"));
-    file.and_then(|file| file.write_all_at(b"damage", 4000)).expect("it is writable");
+    let file = fs_err::File::options().write(true).open(blob.expect("the payload has a file"));
+    file.and_then(|file| file.file().write_all_at(b"damage", 4000)).expect("it is writable");
     require(plan_of_all(&site).kept[&1].node != chosen, "safety", || "the damaged replica is kept".into());
     recover_all(&site);
     site.start_all().await;

@@ -72,9 +72,7 @@ pub async fn of_seed(seed: u64) {
         6 if seed % 1000 == 926 => lost_disks::founders_start_beside_a_recovered_member().await,
         6 if seed % 1000 == 916 => lost_disks::unknown_members_start_beside_a_recovered_founder().await,
         6 if seed % 1000 == 906 => lost_disks::removed_machines_are_reused().await,
-        7 if seed % 1000 == 927 => lost_disks::older_than_the_backup(BucketFault::Slow(1100)).await,
-        7 if seed % 1000 == 917 => lost_disks::older_than_the_backup(BucketFault::RefusesLists).await,
-        7 if seed % 1000 == 907 => lost_disks::restart_with_a_full_bucket().await,
+        7 if [907, 917, 927].contains(&(seed % 1000)) => of_restarts_with_a_backup(seed).await,
         6 if seed % 50 == 46 => lost_disks::emptied_first_node().await,
         6 if seed % 100 == 56 => lost_disks::recovered_first_node().await,
         6 if seed % 100 == 66 => lost_disks::first_machine_set_back(seed % 200 == 66).await,
@@ -96,6 +94,14 @@ pub async fn of_seed(seed: u64) {
         9 if seed % 100 == 39 => failover::far_behind_a_slow_bucket(seed % 200 == 139).await,
         9 if seed % 50 == 49 => failover::recovered_beside_a_majority().await,
         _ => failover::run().await,
+    }
+}
+
+async fn of_restarts_with_a_backup(seed: u64) {
+    match seed % 100 {
+        7 => lost_disks::restart_with_a_full_bucket().await,
+        17 => lost_disks::older_than_the_backup(BucketFault::RefusesLists).await,
+        _ => lost_disks::older_than_the_backup(BucketFault::Slow(1100)).await,
     }
 }
 
