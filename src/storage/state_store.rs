@@ -103,14 +103,7 @@ impl StateStore {
     pub fn open(directory: &Path, resources: &Resources) -> Result<Self, StoreError> {
         let io = |error: std::io::Error| StoreError::io("opening a state store", error);
         create_dir(directory).map_err(io)?;
-        let live = match fs_err::read_to_string(directory.join(LIVE)) {
-            Ok(name) => name.trim().to_owned(),
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-                write_live(directory, FIRST_GENERATION).map_err(io)?;
-                FIRST_GENERATION.to_owned()
-            }
-            Err(error) => return Err(io(error)),
-        };
+        let live = live_generation(directory)?;
         let (current, highest) = clean(directory, &live).map_err(io)?;
         let generation = Arc::new(Generation::open(directory.join(&live), resources)?);
         let progress = read_progress(&generation)?;
@@ -391,6 +384,28 @@ pub(super) fn read_progress(generation: &Generation) -> Result<Progress, StoreEr
     let get = |key| get(key).map(|value| value.map(Bytes::from));
     let meta = Meta { membership: get(META_MEMBERSHIP)?, hashes: get(META_HASHES)?, terms: get(META_TERMS)? };
     Ok(Progress { applied, meta, durable: applied, unflushed_bytes: 0, unflushed_since: None })
+}
+
+/// Returns the name of the generation in use. Fails if `LIVE` is damaged, because the real one would be removed as a leftover.
+fn live_generation(directory: &Path) -> Result<String, StoreError> {
+    let (io, path) = (|error| StoreError::io("opening a state store", error), directory.join(LIVE));
+    let stored = match fs_err::read(&path) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
+        read => Some(String::from_utf8_lossy(&read.map_err(io)?).trim().to_owned()),
+    };
+    let live = stored.clone().unwrap_or_else(|| FIRST_GENERATION.to_owned());
+    let names =
+        fs_err::read_dir(directory).map_err(io)?.flatten().filter_map(|entry| entry.file_name().into_string().ok());
+    let generations = Vec::from_iter(names.filter(|name| name.starts_with("gen-")));
+    let is_new = generations.is_empty() && live == FIRST_GENERATION;
+    if !is_new && !generations.contains(&live) {
+        let why = format!("{} does not name a database; replace this node", path.display());
+        return Err(StoreError::corrupt("state store", why));
+    }
+    if stored.is_none() {
+        write_live(directory, &live).map_err(io)?;
+    }
+    Ok(live)
 }
 
 /// Makes `name` the generation in use, atomically.

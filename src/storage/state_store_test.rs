@@ -347,3 +347,22 @@ fn a_snapshot_ends_where_it_was_cut() {
     assert_eq!(snapshot.last(), Some(id(5)));
     assert!(snapshot.last() <= store.progress().durable, "what the log may lose is flushed");
 }
+
+#[test]
+fn a_damaged_name_of_the_live_generation_is_refused_and_deletes_nothing() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let store = open(directory.path());
+    write(&store, 1);
+    let snapshot = store.finish_checkpoint(store.begin_checkpoint().expect("linked")).expect("hashed");
+    store.install(&snapshot).expect("installed");
+    drop((store, snapshot));
+    let path = directory.path().join("LIVE");
+    let live = fs_err::read(&path).expect("it exists");
+    for damaged in [Some(&b"gen-1"[..]), Some(b"gen-77"), Some(b"g\xe5n"), Some(b""), None] {
+        damaged.map_or_else(|| fs_err::remove_file(&path), |name| fs_err::write(&path, name)).expect("damaged");
+        let opened = StateStore::open(directory.path(), &Resources::new(StorageConfig::default()));
+        assert!(matches!(opened, Err(crate::StoreError::Corrupt { .. })), "{damaged:?}");
+    }
+    fs_err::write(&path, live).expect("mended");
+    assert_eq!(open(directory.path()).progress().applied, Some(id(1)));
+}
