@@ -281,6 +281,12 @@ impl Groups {
         Ok(started)
     }
 
+    /// Fails if the stores of a shard that is not started would keep it from starting.
+    pub async fn check_stores(&self, shard: u32) -> Result<(), OpenError> {
+        let _starting = self.starting.lock().await;
+        self.open_stores(shard).await.map(drop)
+    }
+
     /// Opens the shard's log and state store and makes them agree, before openraft sees them.
     async fn open_stores(&self, shard: u32) -> Result<Stores, OpenError> {
         if self.directory(shard).is_being_dropped() {

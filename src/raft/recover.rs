@@ -12,8 +12,8 @@ use super::log_repair::repair;
 use super::types::{Command, RaftEntry, RaftMembership, RaftStoredMembership};
 use super::{codec, ReadView};
 use crate::storage::{
-    Done, LogId, LogStore, ReplicaDirectory, Resources, ShardLog, StateStore, StorageConfig, StoreError, Vote,
-    FIRST_ENTRY,
+    Done, LogId, LogStore, LogWatermark, ReplicaDirectory, Resources, ShardLog, StateStore, StorageConfig, StoreError,
+    Vote, FIRST_ENTRY,
 };
 
 /// The stores of a node that is not running. They stay locked, so that the node cannot start meanwhile.
@@ -77,8 +77,9 @@ impl StoppedNode {
     }
 
     pub(super) fn open_stores(&self, shard: u32) -> Result<(Arc<ShardLog>, StateStore), StoreError> {
-        let store = StateStore::open(self.directory(shard).path(), &self.resources)?;
-        Ok((self.log.shard(shard)?, store))
+        let (directory, log) = (self.directory(shard), self.log.shard(shard)?);
+        LogWatermark::open(directory.path(), &log)?;
+        Ok((log, StateStore::open(directory.path(), &self.resources)?))
     }
 }
 

@@ -47,7 +47,7 @@ async fn others_of_another_first(configs: &[Config]) -> Vec<Node> {
 }
 
 async fn refusal(config: Config) -> String {
-    Node::start(config).await.map(|_| ()).expect_err("it is refused").to_string()
+    format!("{:#}", Node::start(config).await.map(|_| ()).expect_err("it is refused"))
 }
 
 /// A node that has run as a single-node cluster gets the same `peers` as two new nodes, and starts after they have
@@ -193,4 +193,50 @@ async fn a_declined_recovery_after_a_crash_leaves_the_node_as_it_was() {
     let node = Node::start(crashed).await.expect("it starts");
     assert!(has_kept(&node).await);
     node.shutdown().await;
+}
+
+/// Makes a shard's log look as if it had lost its end.
+fn raise_watermark(config: &Config, shard: u32) {
+    let path = config.data_dir.join(format!("state/{shard}/LOGGED"));
+    fs_err::write(path, format!("{0:020} {0:020}\n", 1_000_000)).expect("written");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_could_not_start_takes_part_in_no_recovery() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let configs = configs(directory.path());
+    let open = |config: &Config| Recovery::open(&config.data_dir, config.node_id, &config.cluster_id);
+    let refusal_of = |config: &Config| open(config).map(drop).expect_err("it is refused").to_string();
+    let run_all = async || {
+        let nodes = try_join_all(configs.clone().into_iter().map(Node::start)).await.expect("three nodes start");
+        for node in &nodes {
+            write(node).await;
+        }
+        join_all(nodes.into_iter().map(Node::shutdown)).await;
+    };
+    run_all().await;
+    let earlier = elsewhere(&configs[2], &directory.path().join("earlier"));
+    run_all().await;
+
+    if cfg!(target_os = "linux") {
+        let log = configs[2].data_dir.join("log");
+        fs_err::remove_dir_all(&log).and_then(|()| fs_err::rename(earlier.data_dir.join("log"), &log)).expect("moved");
+        assert!(refusal_of(&configs[2]).contains("it ends before this node's last sync"));
+    }
+    let other = elsewhere(&configs[1], &directory.path().join("other"));
+    raise_watermark(&other, 1);
+    assert!(refusal_of(&other).contains("had reached entry 1000000"));
+
+    // Damage after the survey stops the node before it agrees to the plan, so it does not wait for the other survivor.
+    let survivors = [&configs[0], &configs[1]].map(|config| open(config).expect("it is whole"));
+    let surveys = Vec::from_iter(survivors.iter().map(|survivor| survivor.survey().clone()));
+    let plan = |survivor: &Recovery| survivor.plan(surveys.clone()).expect("they have all shards");
+    let keeper = &configs[plan(&survivors[0]).kept[&1].node as usize - 1];
+    for survivor in survivors {
+        let plan = plan(&survivor);
+        survivor.run(plan).expect("it is stored");
+    }
+    raise_watermark(keeper, 1);
+    let why = tokio::time::timeout_at(soon(), refusal(keeper.clone())).await.expect("it does not wait");
+    assert!(why.contains("had reached entry 1000000"), "{why}");
 }

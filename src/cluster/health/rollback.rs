@@ -16,7 +16,7 @@ use std::time::Duration;
 use everstep_base::{blocking, periodic};
 use everstep_raft::{Groups, Origin};
 use everstep_storage::identity::Note;
-use everstep_storage::StoreError;
+use everstep_storage::{LogStore, StoreError};
 use parking_lot::Mutex;
 use proto::everstep::admin::v1::{Downtime, UncheckedStart, Uptime};
 use proto::Message;
@@ -47,11 +47,8 @@ pub(crate) struct Uptimes {
 impl Uptimes {
     pub(crate) fn load(metadata: &NodeMetadata, groups: &Groups) -> Result<Self, StoreError> {
         let mut own = restarted(stored(&metadata.data_dir)?, metadata.started);
-        let is_checked = match own.downtimes.get(1) {
-            Some(previous) => groups.log_store().is_as_left_by(previous.until)?,
-            // Versions before 0.4.0 have left nothing to check their data against.
-            None => !groups.has_data(SYSTEM_SHARD),
-        };
+        // Versions before 0.4.0 have left nothing to check their data against.
+        let is_checked = check_log(&metadata.data_dir, groups.log_store())?.unwrap_or(!groups.has_data(SYSTEM_SHARD));
         if !is_checked {
             let (node_id, Downtime { from, until }) = (metadata.node.node_id, own.downtimes[0]);
             add_starts(node_id, &mut own, &[UncheckedStart { node_id, from, until }]);
@@ -109,6 +106,11 @@ impl Uptimes {
 pub(crate) fn stored(directory: &Path) -> Result<Uptime, StoreError> {
     let bytes = Note::Uptime.read(directory)?.and_then(|text| hex::decode(text).ok()).unwrap_or_default();
     Ok(Uptime::decode(bytes::Bytes::from(bytes)).unwrap_or_default())
+}
+
+/// Fails if the log lacks what the node's latest run has synced. Returns false if that is unknown, and `None` if no run is recorded.
+pub(crate) fn check_log(directory: &Path, log: &LogStore) -> Result<Option<bool>, StoreError> {
+    stored(directory)?.downtimes.first().map(|before_run| log.is_as_left_by(before_run.until)).transpose()
 }
 
 pub(super) fn encode(uptime: &Uptime) -> String {

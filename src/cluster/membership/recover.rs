@@ -13,9 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use everstep_base::blocking;
 use everstep_raft::{Command, Origin, Replica, StoppedNode};
-use everstep_storage::{
-    identity, record_cluster, LogId, LogStore, LogWatermark, ReplicaDirectory, StorageConfig, StoreError,
-};
+use everstep_storage::{identity, record_cluster, LogId, LogStore, ReplicaDirectory, StorageConfig, StoreError};
 use futures::future::join_all;
 use proto::everstep::admin::v1::{AppliedHash, Survey, SurveyedReplica};
 use proto::Message;
@@ -26,7 +24,7 @@ use super::bootstrap::BootstrapError;
 use super::lifecycle::Neighbours;
 use super::survey::RecoveryPlan;
 use super::{admission, handshake, superseded};
-use crate::health::removed;
+use crate::health::{removed, rollback};
 use crate::{Server, SYSTEM_SHARD};
 
 const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -60,10 +58,9 @@ impl Recovery {
             return Err(refused(format!("the data directory belongs to node {owner}: use `node_id = {owner}`")));
         }
         let stopped = StoppedNode::open(data_dir, node_id, StorageConfig::default())?;
+        rollback::check_log(data_dir, stopped.log_store())?;
         // After a crash, the latest rows exist only in the log.
         for shard in stopped.shards().into_iter().filter(|shard| stopped.directory(*shard).path().exists()) {
-            // A node whose log has lost entries would not start, after the others have deleted their replicas.
-            LogWatermark::open(stopped.directory(shard).path(), &*stopped.log_store().shard(shard)?)?;
             if let Err(error) = stopped.rebuild(shard)?.replay_own_log() {
                 tracing::warn!(shard, %error, "cannot apply the end of the shard's log");
             }
@@ -209,6 +206,10 @@ pub(super) async fn finish(server: &Server, addresses: &[String]) -> Result<(), 
     };
     let (plan, this_node) =
         (RecoveryPlan::decode(&text).map_err(BootstrapError::Refused)?, server.directory.this_node());
+    // Once this node has agreed, the others delete their replicas of these shards.
+    for (&shard, _) in plan.kept.iter().filter(|(_, kept)| kept.node == this_node) {
+        server.groups.check_stores(shard).await?;
+    }
     server.directory.peers.identity().set_origin(origin_of(&plan));
     for round in 0_u64.. {
         let answers = join_all(addresses.iter().map(|address| handshake::ask(address, server))).await;
