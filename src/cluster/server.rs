@@ -37,6 +37,7 @@ pub struct Server {
     pub(crate) founders: Mutex<Founders>,
     pub(crate) recovered_from: Vec<String>,
     pub(crate) lacks_member_file: AtomicBool,
+    pub(crate) has_checked_old_files: AtomicBool,
     pub(crate) links: Links,
     pub(crate) round_trips: RoundTrips,
     pub(crate) uptimes: Uptimes,
@@ -76,6 +77,7 @@ impl Server {
             founders: Mutex::new(founders),
             recovered_from,
             lacks_member_file: AtomicBool::default(),
+            has_checked_old_files: AtomicBool::default(),
             links: Links::default(),
         }))
     }

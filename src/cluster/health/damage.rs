@@ -1,6 +1,7 @@
 //! Takes a node out of service whose files are damaged, before the damage is copied to other replicas or into the backup.
 
 use std::path::Path;
+use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,6 +16,7 @@ use crate::Server;
 
 /// How long a node that has found damage runs on, so that its answer to a scrub reaches the operator.
 const STOP_DELAY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// Reads a replica's files. If they are damaged, stops the node, and keeps a supervisor from starting it again.
 pub(crate) async fn verify(server: &Server, group: &Group) -> Result<(), StoreError> {
@@ -43,20 +45,36 @@ pub(crate) fn refusal(data_dir: &Path) -> Result<Option<String>, StoreError> {
     }))
 }
 
-/// Verifies the replicas with files of versions before 0.4.0 in the background, because snapshots cannot check those.
-pub(crate) fn verify_old_files(server: &Arc<Server>) {
+/// Returns true until the node has found the files of versions before 0.4.0 whole.
+pub(super) fn checks_old_files(server: &Server) -> bool {
+    !server.has_checked_old_files.load(Ordering::Relaxed) && !shards_with_old_files(server).is_empty()
+}
+
+fn shards_with_old_files(server: &Server) -> Vec<u32> {
     let old = server.groups.groups().into_iter().filter(|group| group.store().has_unchecked_files());
-    let (shards, own) = (Vec::from_iter(old.map(|group| group.shard())), server.clone());
-    if shards.is_empty() {
-        return;
-    }
+    old.map(|group| group.shard()).collect()
+}
+
+/// Verifies the replicas with files of versions before 0.4.0 in the background, so that damage shows during a rolling upgrade.
+pub(crate) fn verify_old_files(server: &Arc<Server>) {
+    let (shards, own) = (shards_with_old_files(server), server.clone());
     server.tasks.spawn("check of old files", async move {
         for shard in shards {
-            let Some(group) = own.groups.group(shard) else { continue };
-            match verify(&own, &group).await {
-                Ok(()) => tracing::info!(shard, "the files of the earlier version are whole"),
-                Err(error) => tracing::warn!(shard, %error, "cannot verify the files of the earlier version"),
+            while let Some(group) = own.groups.group(shard) {
+                match verify(&own, &group).await {
+                    Ok(()) => {
+                        tracing::info!(shard, "the files of the earlier version are whole");
+                        break;
+                    }
+                    Err(StoreError::Corrupt { .. }) => return,
+                    Err(error) => {
+                        tracing::warn!(shard, %error, "cannot verify the files of the earlier version; retrying")
+                    }
+                }
+                drop(group);
+                sleep(RETRY_DELAY).await;
             }
         }
+        own.has_checked_old_files.store(true, Ordering::Relaxed);
     });
 }

@@ -113,6 +113,10 @@ pub fn problems(status: &ClusterStatusResponse) -> Vec<String> {
         problems.extend(missing_link(status));
         let starting = status.nodes.iter().filter(|node| node.is_slow_to_start);
         problems.extend(starting.map(|node| format!("node {} is still starting, and serves no clients", node.node_id)));
+        let checking = status.nodes.iter().filter(|node| node.checks_old_files);
+        problems.extend(
+            checking.map(|node| format!("node {} still checks the files of its earlier version", node.node_id)),
+        );
     }
     problems.extend(
         [fencing_error(status), claim_on_primary(status), unfenced_primary(status), lost_writes(status)]
@@ -406,6 +410,13 @@ mod tests {
         let mut status = healthy(3);
         status.nodes[1].is_slow_to_start = true;
         assert_eq!(problems(&status), ["node 2 is still starting, and serves no clients"]);
+    }
+
+    #[test]
+    fn an_upgraded_node_is_a_problem_until_it_has_checked_its_files() {
+        let mut status = healthy(3);
+        status.nodes[1].checks_old_files = true;
+        assert_eq!(problems(&status), ["node 2 still checks the files of its earlier version"]);
     }
 
     #[test]

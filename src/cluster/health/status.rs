@@ -82,6 +82,7 @@ impl Server {
             replicas: self.groups.groups().into_iter().filter_map(if_kept).collect(),
             draining: self.draining.is_set(),
             is_slow_to_start: self.starting_since.lock().is_some_and(|since| since.elapsed() >= START_TIME),
+            checks_old_files: super::damage::checks_old_files(self),
             pid: std::process::id(),
             chaos: metadata.chaos,
             settings_version: self.directory.live.version(),
