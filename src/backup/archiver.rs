@@ -37,6 +37,8 @@ const LOG_AGAIN_AFTER: Duration = Duration::from_secs(600);
 const ROUNDS_PER_LISTING: u32 = 5;
 /// The pause between storage listings is at least this multiple of the last listing's duration.
 const LISTING_PAUSE_FACTOR: u32 = 20;
+const UNCHECKED_BASE: &str =
+    "a version before 0.4.0 has made its newest snapshots, without checking them; new ones are being copied";
 
 /// The archiver's loops, which fail independently.
 #[derive(Debug, Clone, Copy)]
@@ -148,7 +150,7 @@ impl Archiver {
             self.needs_snapshots.notify_one();
         }
         copies.copy_logs(Round::Changes).await?;
-        if copies.lacks_a_base() {
+        if copies.lacks_a_base() || copies.has_unchecked_base() {
             self.needs_snapshots.notify_one();
         }
         Ok(())
@@ -179,7 +181,7 @@ impl Archiver {
         copies.copy_logs(Round::Changes).await?;
         let stored = copies.known().stored.clone();
         let mut checks = copies.checks.lock().await;
-        let pruned = prune::with_checks(&self.storage, stored, self.settings.keep, false, &mut checks).await?;
+        let pruned = prune::with_checks(&self.storage, stored, self.settings.keep, false, &mut checks, None).await?;
         if pruned.objects > 0 {
             tracing::info!(removed = pruned.objects, "removed old objects from the backup");
             copies.list_again().await?;
@@ -223,6 +225,9 @@ impl Archiver {
                     entries.last,
                     "the backup has a gap: no node has these log entries any more"
                 );
+            }
+            if status.error.is_empty() && copies.has_unchecked_base() {
+                status.error = UNCHECKED_BASE.into();
             }
             status.splits = copies.known().splits_copied as u32;
             let stored = &copies.known().stored;

@@ -38,6 +38,7 @@ mod spread;
 mod standby;
 #[cfg(test)]
 mod test_storage;
+mod unchecked;
 mod verify;
 
 pub use archiver::archive;

@@ -4,6 +4,7 @@
 //! That snapshot's files are verified before older snapshots are deleted, because those could be the only intact ones.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::ensure;
@@ -12,7 +13,7 @@ use everstep_base::boxed;
 
 use super::checks::FileChecks;
 use super::objects::{file_path, ShardObjects, SnapshotName, CLUSTER};
-use super::{Storage, StoredCluster, TimeRange};
+use super::{unchecked, Storage, StoredCluster, TimeRange};
 
 /// Minimum age at which a file that no manifest refers to is deleted. A younger file may belong to a snapshot that is
 /// still being copied, because the manifest is stored last.
@@ -32,21 +33,30 @@ pub struct Pruned {
 }
 
 /// Removes what is not needed to restore the moments within the last `keep`. The latest moment stays, however old it is.
+/// Snapshots of versions before 0.4.0 are checked in a folder below `scratch`.
 #[boxed]
-pub async fn prune(storage: &Storage, cluster: StoredCluster, keep: Duration, is_dry: bool) -> anyhow::Result<Pruned> {
+pub async fn prune(
+    storage: &Storage,
+    cluster: StoredCluster,
+    keep: Duration,
+    is_dry: bool,
+    scratch: &Path,
+) -> anyhow::Result<Pruned> {
     ensure!(cluster.latest().is_some(), "nothing of {} can be restored, so nothing is removed", cluster.uuid);
-    with_checks(storage, cluster, keep, is_dry, &mut FileChecks::new(u64::MAX)).await
+    with_checks(storage, cluster, keep, is_dry, &mut FileChecks::new(u64::MAX), Some(scratch)).await
 }
 
+/// Without `scratch`, nothing is removed while the retention period begins with an unchecked snapshot.
 pub(super) async fn with_checks(
     storage: &Storage,
     mut cluster: StoredCluster,
     keep: Duration,
     is_dry: bool,
     checks: &mut FileChecks,
+    scratch: Option<&Path>,
 ) -> anyhow::Result<Pruned> {
     let oldest = everstep_base::clock::now().saturating_sub(i64::try_from(keep.as_nanos()).unwrap_or(i64::MAX));
-    let Some(kept) = intact_snapshots_to_keep(storage, &mut cluster, oldest, checks).await? else {
+    let Some(kept) = intact_snapshots_to_keep(storage, &mut cluster, oldest, checks, scratch).await? else {
         return Ok(Pruned::default());
     };
     let (bytes, mut objects) = (cluster.bytes(), 0);
@@ -76,18 +86,22 @@ async fn intact_snapshots_to_keep(
     cluster: &mut StoredCluster,
     oldest: i64,
     checks: &mut FileChecks,
+    scratch: Option<&Path>,
 ) -> anyhow::Result<Option<Vec<SnapshotName>>> {
     'again: loop {
         let Some(kept) = snapshots_to_keep(cluster, oldest) else { return Ok(None) };
         for (shard, name) in kept.iter().enumerate() {
-            let has_parent = cluster.inherited(shard).is_some();
-            let (folder, objects) = (cluster.folder(shard), &mut cluster.shards[shard]);
+            let (has_parent, objects) = (cluster.inherited(shard).is_some(), &cluster.shards[shard]);
             let has_older = has_parent || objects.snapshots.keys().next() != Some(name);
             let Some(manifest) = objects.snapshots.get(name).and_then(Option::as_ref).filter(|_| has_older) else {
                 continue;
             };
-            let damaged = checks.damaged(storage, &folder, manifest).await?;
-            damaged.iter().for_each(|path| objects.remove(path));
+            let damaged = match scratch {
+                _ if manifest.is_checked => checks.damaged(storage, &cluster.folder(shard), manifest).await?,
+                Some(scratch) => Vec::from_iter(unchecked::damage(storage, cluster, (shard, *name), scratch).await?),
+                None => return Ok(None),
+            };
+            damaged.iter().for_each(|path| cluster.shards[shard].remove(path));
             if !damaged.is_empty() {
                 continue 'again;
             }
@@ -181,6 +195,16 @@ mod tests {
         let snapshots = [(10, 100 * MS), (20, 200 * MS), (30, 300 * MS)];
         let shards = [ShardObjects::example(&snapshots, &[(11, 19, 190 * MS), (20, 25, 250 * MS), (26, 40, 400 * MS)])];
         assert_eq!([99, 250, 900].map(|oldest| pruned(&shards, oldest)), [[(100, 400)], [(200, 400)], [(300, 400)]]);
+    }
+
+    #[tokio::test]
+    async fn without_a_scratch_folder_an_unchecked_snapshot_replaces_nothing() {
+        let folder = tempfile::tempdir().expect("a directory");
+        let storage = Storage::open(&folder.path().to_string_lossy()).expect("it exists");
+        let shard = ShardObjects::example(&[(10, 100 * MS), (20, 200 * MS)], &[(11, 19, 190 * MS), (20, 25, 250 * MS)]);
+        let cluster = StoredCluster { shards: vec![shard], ..StoredCluster::default() };
+        let pruned = with_checks(&storage, cluster, Duration::ZERO, true, &mut FileChecks::new(u64::MAX), None).await;
+        assert_eq!(pruned.expect("it is read"), Pruned::default());
     }
 
     #[test]

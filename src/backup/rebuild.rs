@@ -1,10 +1,12 @@
 //! Rebuilds the replica of one shard from a snapshot and the log after it.
 
+use std::path::Path;
+
 use anyhow::Context;
 use everstep_base::blocking;
 use everstep_base::rate_limit::Pacer;
-use everstep_raft::Rebuild;
-use everstep_storage::StoreError;
+use everstep_raft::{Rebuild, StoppedNode};
+use everstep_storage::{StorageConfig, StoreError};
 use futures::future::BoxFuture;
 use futures::{stream, StreamExt, TryStreamExt};
 
@@ -43,7 +45,25 @@ pub(super) fn rebuild<'r>(
     })
 }
 
-async fn install(
+/// Lets `work` use an empty replica in a temporary folder below `scratch`.
+pub(super) async fn in_scratch<T>(
+    scratch: &Path,
+    shard: usize,
+    work: impl AsyncFnOnce(&mut Rebuild) -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
+    let folder = tempfile::Builder::new().prefix("everstep-verify-").tempdir_in(scratch)?;
+    let node = blocking::in_place(|| StoppedNode::open(folder.path(), 1, StorageConfig::default()))?;
+    let mut replica = blocking::in_place(|| node.rebuild(u32::try_from(shard)?).map_err(anyhow::Error::from))?;
+    let result = work(&mut replica).await;
+    blocking::in_place(|| {
+        drop(replica);
+        node.close();
+    });
+    result
+}
+
+/// Returns the path of the first damaged object.
+pub(super) async fn install(
     storage: &Storage,
     cluster: &StoredCluster,
     (shard, snapshot): (usize, SnapshotName),

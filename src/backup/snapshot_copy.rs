@@ -36,6 +36,19 @@ impl Copies {
         })
     }
 
+    /// Returns whether some shard has an [unchecked](super::unchecked) newest snapshot, which a node could replace.
+    pub(super) fn has_unchecked_base(&self) -> bool {
+        let shards = self.known().stored.live_shards();
+        shards.into_iter().any(|shard| self.unchecked_base(shard).is_some())
+    }
+
+    fn unchecked_base(&self, shard: usize) -> Option<SnapshotName> {
+        let is_replaceable = self.source.has_checking_replica(shard);
+        let known = self.known();
+        let (newest, manifest) = known.stored.shards[shard].complete_snapshots().next_back()?;
+        (is_replaceable && !manifest.is_checked).then_some(newest)
+    }
+
     /// Copies a snapshot, unless the storage has one that includes every change.
     pub(super) async fn copy_snapshot(&self, shard: usize) -> anyhow::Result<()> {
         let (at_least, newest) = {
@@ -49,6 +62,7 @@ impl Copies {
                 newest,
             )
         };
+        let at_least = at_least.max(self.unchecked_base(shard).map_or(0, |base| base.index.saturating_add(1)));
         if newest >= Some(at_least) {
             return Ok(());
         }

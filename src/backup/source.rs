@@ -13,6 +13,7 @@ use parking_lot::{Mutex, MutexGuard};
 use proto::everstep::admin::v1::admin_client::AdminClient;
 use proto::everstep::admin::v1::{ClusterStatusRequest, ClusterStatusResponse, GreetRequest, ShardStatus};
 use proto::everstep::backup::v1::source_client::SourceClient;
+use statemachine::Format;
 use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
@@ -129,6 +130,13 @@ impl SourceCluster {
         shard.replicas.iter().find(|replica| !replica.up).map(|replica| replica.node_id)
     }
 
+    /// Returns whether a replica of the shard can make a snapshot that is checked for damage.
+    pub(super) fn has_checking_replica(&self, shard: usize) -> bool {
+        let status = &self.seen().status;
+        let shard = status.shards.iter().find(|status| status.shard as usize == shard);
+        shard.into_iter().flat_map(nodes_to_copy).any(|node| checks_snapshots(status, node))
+    }
+
     pub(super) fn is_splitting(&self) -> bool {
         let status = &self.seen().status;
         status.planned_split.is_some() || !status.retired_shards.is_empty()
@@ -142,7 +150,7 @@ impl SourceCluster {
     }
 
     /// Returns the replicas from which a shard can be copied, in order of preference. The order stays the same until a
-    /// replica fails: each replica has different RocksDB files, so switching would upload a full snapshot instead of
+    /// replica fails or is upgraded: each replica has different RocksDB files, so switching would upload a full snapshot instead of
     /// only the new files.
     pub(super) async fn replicas(&self, shard: usize) -> anyhow::Result<Vec<Replica>> {
         self.refresh_if_old().await?;
@@ -150,7 +158,7 @@ impl SourceCluster {
         let status = seen.status.shards.iter().chain(&seen.status.retired_shards).find(|status| status.shard == shard);
         let mut nodes = status.map(nodes_to_copy).unwrap_or_default();
         ensure!(!nodes.is_empty(), "no node that is up has an up-to-date replica");
-        nodes.sort_by_key(|node| seen.failures.get(&(shard, *node)));
+        nodes.sort_by_key(|node| (!checks_snapshots(&seen.status, *node), seen.failures.get(&(shard, *node))));
         let replica = |node: u64| {
             let status = seen.status.nodes.iter().find(|status| status.node_id == node).context("unknown node")?;
             let client = SourceClient::new(self.source.connect(&status.peer_address)?);
@@ -204,6 +212,10 @@ fn nodes_to_copy(status: &ShardStatus) -> Vec<u64> {
     let mut usable: Vec<_> = status.replicas.iter().filter(|replica| replica.up && replica.lag < LAG_MAX).collect();
     usable.sort_by_key(|replica| (replica.learner, replica.applied == 0, replica.node_id));
     usable.iter().map(|replica| replica.node_id).collect()
+}
+
+fn checks_snapshots(status: &ClusterStatusResponse, node: u64) -> bool {
+    status.nodes.iter().any(|status| status.node_id == node && status.format >= Format::V4.number())
 }
 
 /// Waits for a node's next message, for at most `SILENCE_MAX`.

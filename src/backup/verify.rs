@@ -5,14 +5,11 @@ use std::path::Path;
 
 use anyhow::{bail, ensure, Context};
 use everstep_base::{blocking, boxed};
-use everstep_raft::StoppedNode;
-use everstep_storage::StorageConfig;
-use statemachine::split::FIRST_INDEX;
 
 use super::checks::{read_segment, FileChecks};
 use super::objects::{ShardObjects, SnapshotName};
-use super::rebuild::rebuild;
-use super::{Problem, Storage, StoredCluster};
+use super::rebuild::{in_scratch, rebuild};
+use super::{unchecked, Problem, Storage, StoredCluster};
 
 /// Result of reading a cluster's backup.
 #[derive(Debug, Clone)]
@@ -29,26 +26,18 @@ impl Verified {
     pub fn is_intact(&self) -> bool {
         self.problems.is_empty() && self.cluster.latest().is_some()
     }
-
-    /// Returns the number of snapshots by versions before 0.4.0, whose hashes may be those of damaged files.
-    pub fn old_snapshots(&self) -> usize {
-        let snapshots = self.cluster.shards.iter().flat_map(|shard| &shard.snapshots);
-        // Later versions name their terms, except in the first snapshot of a split's child.
-        snapshots
-            .filter(|(name, manifest)| {
-                name.index > FIRST_INDEX && manifest.as_ref().is_some_and(|it| it.terms.is_empty())
-            })
-            .count()
-    }
 }
 
 /// Reads and checks every object in a cluster's backup. Damage is reported in the result; an error means that the
-/// storage could not be read.
+/// storage could not be read. Snapshots of versions before 0.4.0 are checked in a folder below `scratch`.
 #[boxed]
-pub async fn verify(storage: &Storage, mut cluster: StoredCluster) -> anyhow::Result<Verified> {
+pub async fn verify(storage: &Storage, mut cluster: StoredCluster, scratch: &Path) -> anyhow::Result<Verified> {
     let mut damaged = Vec::new();
     for (shard, objects) in cluster.shards.iter().enumerate() {
-        damaged.push(damaged_objects(storage, &cluster.folder(shard), objects).await?);
+        let (mut paths, mut left) = (damaged_objects(storage, &cluster.folder(shard), objects).await?, objects.clone());
+        paths.iter().for_each(|path| left.remove(path));
+        paths.extend(unchecked::damage_in_shard(storage, &cluster, (shard, &left), scratch).await?);
+        damaged.push(paths);
     }
     let mut problems = Vec::new();
     if damaged.iter().any(|paths| !paths.is_empty()) || !cluster.problems().is_empty() {
@@ -138,16 +127,11 @@ async fn digest_at(
     moment: i64,
     scratch: &Path,
 ) -> anyhow::Result<(u64, Vec<u8>)> {
-    let folder = tempfile::Builder::new().prefix("everstep-verify-").tempdir_in(scratch)?;
-    let node = blocking::in_place(|| StoppedNode::open(folder.path(), 1, StorageConfig::default()))?;
-    let mut replica = blocking::in_place(|| node.rebuild(u32::try_from(shard)?).map_err(anyhow::Error::from))?;
-    if let Some((shard, path)) = rebuild(storage, cluster, (shard, snapshot), moment, &mut replica).await? {
-        bail!("{}", Problem::Damaged { shard, path });
-    }
-    blocking::in_place(|| {
-        let found = (replica.last(), replica.rows().digest()?.to_vec());
-        drop(replica);
-        node.close();
-        Ok(found)
+    in_scratch(scratch, shard, async |replica| {
+        if let Some((shard, path)) = rebuild(storage, cluster, (shard, snapshot), moment, replica).await? {
+            bail!("{}", Problem::Damaged { shard, path });
+        }
+        Ok((replica.last(), blocking::in_place(|| replica.rows().digest())?.to_vec()))
     })
+    .await
 }

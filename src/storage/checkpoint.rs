@@ -73,13 +73,20 @@ impl Checkpoint {
 
 /// Returns true for table and blob files, the only files of a database that never change once they are written.
 pub(super) fn is_immutable(name: &str) -> bool {
-    name.ends_with(".sst") || name.ends_with(".blob")
+    file_checksums::number(name).is_some()
 }
 
 /// Caches the hashes of immutable table and blob files. Each file is hashed only once, which saves reads and ensures
 /// that later corruption on disk never gets a matching hash.
 #[derive(Default)]
-pub(super) struct HashCache(Mutex<BTreeMap<FileId, SnapshotFile>>);
+pub(super) struct HashCache(Mutex<Hashes>);
+
+#[derive(Clone, Default)]
+struct Hashes {
+    files: BTreeMap<FileId, SnapshotFile>,
+    /// They come from a snapshot of a version before 0.4.0, and may be those of damaged files.
+    are_unchecked: bool,
+}
 
 /// Identifies a file across all its hard links, and distinguishes it from a later file of the same name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -110,12 +117,12 @@ impl HashCache {
             let found = fs_err::metadata(checkpoint.directory().join(&file.name))?;
             hashes.insert(FileId::of(&file.name, &found), file.clone());
         }
-        *self.0.lock() = hashes;
+        *self.0.lock() = Hashes { files: hashes, are_unchecked: !checkpoint.manifest.is_checked };
         Ok(())
     }
 
     /// Lists the files of a checkpoint directory and forgets the hashes of files that are gone. New files are hashed with `function`,
-    /// unless they have changed since they were written, which is an error. If one has no checksum, `scan` must find it whole.
+    /// unless they have changed since they were written, which is an error. If nothing shows whether a file is whole, `scan` must.
     pub(super) fn list(
         &self,
         directory: &Path,
@@ -123,17 +130,17 @@ impl HashCache {
         scan: impl FnOnce() -> Result<(), StoreError>,
     ) -> std::io::Result<Vec<SnapshotFile>> {
         let (known, checksums) = (self.0.lock().clone(), file_checksums::read(directory)?);
-        let (mut files, mut hashes, mut lacks_checksum) = (Vec::new(), BTreeMap::new(), false);
+        let (mut files, mut hashes, mut needs_scan) = (Vec::new(), BTreeMap::new(), known.are_unchecked);
         for entry in fs_err::read_dir(directory)? {
             let entry = entry?;
             let name = entry.file_name().to_string_lossy().into_owned();
             let found = entry.metadata()?;
             let (size, key) = (found.len(), FileId::of(&name, &found));
-            let file = match known.get(&key) {
+            let file = match known.files.get(&key) {
                 Some(file) => file.clone(),
                 None => {
                     let written = file_checksums::number(&name).and_then(|number| *checksums.get(&number)?);
-                    lacks_checksum |= written.is_none() && is_immutable(&name);
+                    needs_scan |= written.is_none() && is_immutable(&name);
                     let hash = hash_file(&entry.path(), function, written)?.to_vec().into();
                     SnapshotFile { name, size, hash, hash_function: function.into() }
                 }
@@ -143,11 +150,11 @@ impl HashCache {
             }
             files.push(file);
         }
-        if lacks_checksum {
+        if needs_scan {
             scan()?;
         }
         files.sort_by(|a, b| a.name.cmp(&b.name));
-        *self.0.lock() = hashes;
+        *self.0.lock() = Hashes { files: hashes, are_unchecked: false };
         Ok(files)
     }
 }

@@ -39,7 +39,9 @@ pub(super) fn read(directory: &Path) -> io::Result<Checksums> {
 
 /// Returns the highest number of a file that lacks a checksum, or may lack one.
 pub(super) fn last_without(directory: &Path) -> Option<u64> {
-    let Ok(checksums) = read(directory) else { return Some(u64::MAX) };
+    let Ok(checksums) = read(directory) else {
+        return fs_err::read_dir(directory).ok()?.flatten().filter_map(|file| number(file.file_name().to_str()?)).max();
+    };
     checksums.into_iter().rfind(|(_, checksum)| checksum.is_none()).map(|(number, _)| number)
 }
 

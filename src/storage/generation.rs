@@ -41,7 +41,7 @@ impl Generation {
             queue_heads: QueueHeads::default(),
             deleted: DeletedBytes::default(),
             waits: Arc::default(),
-            last_unchecked: super::verification::last_unchecked(&directory),
+            last_unchecked: None,
             disk: Mutex::new(DiskState::Enough),
             collects_blobs: Mutex::new(false),
             directory: RemovableDirectory::new(directory),
@@ -51,7 +51,8 @@ impl Generation {
     pub(super) fn open(directory: PathBuf, resources: &Resources) -> Result<Self, StoreError> {
         let db = DB::open(&resources.state_options(), &directory)
             .map_err(|error| StoreError::io("opening a state store", error))?;
-        let generation = Self { waits: resources.waits.clone(), ..Self::new(resources.databases.add(db), directory)? };
+        let (waits, last_unchecked) = (resources.waits.clone(), super::verification::last_unchecked(&directory));
+        let generation = Self { waits, last_unchecked, ..Self::new(resources.databases.add(db), directory)? };
         generation.settle_if_simulated()?;
         Ok(generation)
     }

@@ -7,7 +7,7 @@ use proto::everstep::peer::v1::SnapshotManifest;
 
 use super::checkpoint::write_manifest;
 use super::generation::RemovableDirectory;
-use super::{file_checksums, verification, Checkpoint, FileHash, Resources, StoreError};
+use super::{verification, Checkpoint, FileHash, Resources, StoreError};
 
 const FILES_MAX: usize = 100_000;
 
@@ -90,9 +90,9 @@ impl SnapshotReceiver {
         if self.current.is_some() || self.done < self.manifest.files.len() {
             return Err(StoreError::corrupt("snapshot", "incomplete transfer"));
         }
-        // The hash of a file without a checksum may be that of a damaged file.
-        if file_checksums::last_without(self.directory.path()).is_some() {
+        if !self.manifest.is_checked {
             verification::scan(self.directory.path(), &self.resources, &Default::default())?;
+            self.manifest.is_checked = true;
         }
         write_manifest(self.directory.path(), &self.manifest)?;
         Ok(Arc::new(Checkpoint::new(self.directory, self.manifest)))

@@ -286,6 +286,7 @@ impl StateStore {
                 .hashes
                 .list(&unfinished.directory, file_hash::function_for(unfinished.format), scan)
                 .map_err(io)?,
+            is_checked: true,
         };
         write_manifest(&unfinished.directory, &manifest)?;
         failpoint::hit("state.after_checkpoint").map_err(io)?;

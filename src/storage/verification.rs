@@ -76,7 +76,7 @@ mod tests {
     use proto::everstep::peer::v1::SnapshotManifest;
 
     use super::*;
-    use crate::checkpoint::HashCache;
+    use crate::checkpoint::{write_manifest, HashCache};
     use crate::{Checkpoint, LogId, StorageConfig};
 
     #[test]
@@ -152,7 +152,8 @@ mod tests {
             let files = HashCache::default().list(&links, Default::default(), || Ok(())).expect("they are read");
             let manifest = SnapshotManifest { files, ..Default::default() };
             let mut receiver = open(other.path()).receive(manifest.clone()).expect("there is room");
-            let mut reader = SnapshotReader::new(Checkpoint::new(RemovableDirectory::new(links), manifest).into());
+            let mut reader =
+                SnapshotReader::new(Checkpoint::new(RemovableDirectory::new(links.clone()), manifest.clone()).into());
             while let Some(chunk) = reader.read(1 << 20).expect("the hashes match") {
                 receiver.write(&chunk).expect("the hashes match");
             }
@@ -160,8 +161,16 @@ mod tests {
 
             assert!(store.has_unchecked_files());
             assert_eq!(store.verify_files(&Default::default()).is_err(), is_damaged);
+            store.checkpoint().iter().for_each(|own| own.retire());
             drop((store, reader));
-            assert!(!open(directory.path()).has_unchecked_files());
+
+            // The hashes of that snapshot vouch for nothing in the next one.
+            write_manifest(&links, &manifest).expect("written");
+            fs_err::rename(&links, directory.path().join("snap-100")).expect("renamed");
+            let store = open(directory.path());
+            assert!(!store.has_unchecked_files() && store.checkpoint().is_some_and(|it| !it.manifest().is_checked));
+            assert_eq!(store.finish_checkpoint(store.begin_checkpoint().expect("linked")).is_err(), is_damaged);
+            store.checkpoint().iter().for_each(|own| own.retire());
         }
     }
 }

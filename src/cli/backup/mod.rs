@@ -123,10 +123,24 @@ struct Verify {
     /// results.
     #[arg(long)]
     restore: bool,
-    /// Working directory for --restore, with enough free space for the largest shard. Default: the system's temporary
-    /// directory.
-    #[arg(long, value_name = "FOLDER", requires = "restore")]
+    #[command(flatten)]
+    scratch: Scratch,
+}
+
+#[derive(clap::Args)]
+struct Scratch {
+    /// Working directory for test restores, with enough free space for the largest shard. Snapshots of versions before
+    /// 0.4.0 are always checked there. Default: the system's temporary directory.
+    #[arg(long, value_name = "FOLDER")]
     scratch: Option<PathBuf>,
+}
+
+impl Scratch {
+    fn folder(self) -> anyhow::Result<PathBuf> {
+        let Some(folder) = self.scratch else { return Ok(std::env::temp_dir()) };
+        ensure!(folder.is_dir(), "--scratch: there is no folder {}", folder.display());
+        Ok(folder)
+    }
 }
 
 #[derive(clap::Args)]
@@ -167,6 +181,8 @@ struct Prune {
     /// Show what would be deleted, without deleting anything.
     #[arg(long)]
     dry_run: bool,
+    #[command(flatten)]
+    scratch: Scratch,
 }
 
 #[derive(clap::Args)]
@@ -283,11 +299,10 @@ impl Verify {
     async fn run(self, storage: &Storage, output: Output) -> anyhow::Result<()> {
         let clusters = backup::stored_clusters(storage, self.stored.cluster.as_deref()).await?;
         ensure!(!clusters.is_empty(), "there is no backup in {storage}");
-        let scratch = self.scratch.unwrap_or_else(std::env::temp_dir);
-        ensure!(!self.restore || scratch.is_dir(), "--scratch: there is no folder {}", scratch.display());
+        let scratch = self.scratch.folder()?;
         let (mut text, mut results, mut failed) = (String::new(), Vec::new(), Vec::new());
         for cluster in clusters {
-            let verified = backup::verify(storage, cluster).await?;
+            let verified = backup::verify(storage, cluster, &scratch).await?;
             let rehearsed = match self.restore && verified.cluster.latest().is_some() {
                 true => Some(backup::rehearse(storage, &verified.cluster, &scratch).await),
                 false => None,
@@ -359,7 +374,7 @@ impl Restore {
 impl Prune {
     async fn run(self, storage: &Storage, output: Output) -> anyhow::Result<()> {
         let cluster = backup::select(storage, self.stored.cluster.as_deref()).await?;
-        let pruned = backup::prune(storage, cluster, self.keep, self.dry_run).await?;
+        let pruned = backup::prune(storage, cluster, self.keep, self.dry_run, &self.scratch.folder()?).await?;
         let done = if self.dry_run { "would be removed" } else { "removed" };
         let text = format!(
             "{} objects {done} ({} MB)\n{}",

@@ -78,9 +78,6 @@ pub(super) fn verified_text(verified: &Verified, rehearsed: Option<&Rehearsed>) 
     text += &lines("gap", &cluster.gaps());
     text.extend(problems.iter().map(|problem| format!("  LOST: {problem}\n")));
     match rehearsed {
-        None if verified.old_snapshots() > 0 => {
-            text += "  NOT CHECKED: whether versions before 0.4.0 have copied files that were damaged already; add --restore\n";
-        }
         None => {}
         Some(Err(error)) => text += &format!("  FAILED: {error:#}\n"),
         Some(Ok(shards)) => text.extend(shards.iter().map(|Rehearsal { shard, index, is_compared, .. }| {
@@ -94,7 +91,6 @@ pub(super) fn verified_text(verified: &Verified, rehearsed: Option<&Rehearsed>) 
 
 pub(super) fn verified_json(verified: &Verified, rehearsed: Option<&Rehearsed>) -> Value {
     let mut json = to_json(&verified.cluster);
-    json["old_snapshots"] = verified.old_snapshots().into();
     json["objects"] = verified.objects.into();
     json["problems"] = problems_json(&verified.problems);
     json["whole"] = (verified.is_intact() && !matches!(rehearsed, Some(Err(_)))).into();

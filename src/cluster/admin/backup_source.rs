@@ -79,12 +79,14 @@ impl Source for BackupSource {
             return Err(Status::invalid_argument("the first message must name the shard"));
         };
         let group = self.group(shard)?;
+        let unchecked = group.store().checkpoint().filter(|it| !it.manifest().is_checked).and_then(|it| it.last());
+        let at_least = first.at_least.max(unchecked.map_or(0, |last| last.index + 1));
         self.server
             .router
-            .wait_applied(shard, first.at_least, Instant::now() + REQUEST_TIMEOUT)
+            .wait_applied(shard, at_least, Instant::now() + REQUEST_TIMEOUT)
             .await
             .map_err(unavailable)?;
-        let checkpoint = group.snapshot_with(first.at_least).await.map_err(internal)?;
+        let checkpoint = group.snapshot_with(at_least).await.map_err(internal)?;
         let time = tables::shard_time(&group.read_view()).map_err(internal)?;
         let start = SnapshotStart { manifest: Some(checkpoint.manifest().clone()), time };
         if let Some(record) = record {

@@ -6,6 +6,7 @@ mod encryption;
 mod losses;
 mod moments;
 mod standby;
+mod unchecked;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -49,10 +49,13 @@ async fn a_cluster_is_restored_to_the_moment_before_a_mistake() {
     join_all(nodes.into_iter().map(Node::shutdown)).await;
 
     let stored = select(&storage, None).await.expect("one cluster");
-    assert!(verify(&storage, stored.clone()).await.expect("readable").is_intact());
+    assert!(verify(&storage, stored.clone(), directory.path()).await.expect("readable").is_intact());
     let rehearsed = rehearse(&storage, &stored, directory.path()).await.expect("both snapshots give the same rows");
     assert!(rehearsed[1..].iter().all(|shard| shard.is_compared), "{rehearsed:?}");
-    let ranges = prune(&storage, stored, Duration::from_secs(3600), false).await.expect("nothing is that old").left;
+    let ranges = prune(&storage, stored, Duration::from_secs(3600), false, directory.path())
+        .await
+        .expect("nothing is that old")
+        .left;
     assert!(ranges.len() == 1 && ranges[0].from <= during && ranges[0].until >= after, "{ranges:?}");
 
     let mut restored = configs(&directory.path().join("restored"));

@@ -203,7 +203,9 @@ pub async fn restored_within_a_split() {
         format!("the backup has {:?} {:?}", stored.gaps(), stored.problems())
     });
     let keep = Duration::from_nanos((everstep_base::clock::now() - moment).unsigned_abs()) + Duration::from_millis(1);
-    everstep_backup::prune(&failover::storage(), stored, keep, false).await.expect("the bucket works");
+    everstep_backup::prune(&failover::storage(), stored, keep, false, &std::env::temp_dir())
+        .await
+        .expect("the bucket works");
     failover::restore_with(
         &restored,
         RestoreOptions { moment: Some(moment), spread: percent(60), ..Default::default() },

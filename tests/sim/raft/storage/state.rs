@@ -160,6 +160,7 @@ impl StateStore {
         // Planted bug: the snapshot claims to include entries that were applied later, and so the log purges them.
         let progress = if cfg!(feature = "bug-purge-past-flush") { self.progress() } else { unfinished.progress };
         let manifest = peer::SnapshotManifest {
+            is_checked: true,
             last: progress.applied.map(|id| peer::LogId { term: id.term, leader: id.leader, index: id.index }),
             membership: progress.meta.membership.unwrap_or_default(),
             terms: progress.meta.terms.unwrap_or_default(),

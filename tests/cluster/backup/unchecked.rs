@@ -1,0 +1,84 @@
+//! Tests backups whose snapshots come from a version before 0.4.0, which may have hashed a damaged file.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use everstep::node::Node;
+use everstep_storage::FileHash;
+use proto::everstep::peer::v1::SnapshotManifest;
+use proto::Message;
+
+use super::{entries, exists, Site};
+
+fn manifests(site: &Site, shard: u32) -> Vec<PathBuf> {
+    let all = entries(&site.storage()).into_iter().flat_map(|top| entries(&top.join(format!("{shard}/snapshots"))));
+    all.filter(|path| !path.to_string_lossy().contains('#')).collect()
+}
+
+fn read(path: &Path) -> SnapshotManifest {
+    SnapshotManifest::decode(fs_err::read(path).expect("read").as_slice()).expect("a manifest")
+}
+
+fn make_unchecked(site: &Site) {
+    for path in (0..=1).flat_map(|shard| manifests(site, shard)) {
+        fs_err::write(&path, SnapshotManifest { is_checked: false, ..read(&path) }.encode_to_vec()).expect("written");
+    }
+}
+
+fn newest_are_checked(site: &Site) -> bool {
+    (0..=1).all(|shard| manifests(site, shard).last().is_some_and(|path| read(path).is_checked))
+}
+
+/// Gives a snapshot a damaged table with a matching hash.
+fn damage(path: &Path) {
+    let (mut manifest, files) = (read(path), path.ancestors().nth(2).expect("the shard's folder").join("files"));
+    let table = manifest.files.iter_mut().rfind(|file| file.name.ends_with(".sst")).expect("it has rows");
+    let mut data = fs_err::read(files.join(hex::encode(&table.hash))).expect("read");
+    data[10] ^= 1;
+    let mut hash = FileHash::new(table.hash_function());
+    hash.update(&data);
+    table.hash = hash.finish().to_vec().into();
+    fs_err::write(files.join(hex::encode(&table.hash)), data).expect("written");
+    fs_err::write(path, manifest.encode_to_vec()).expect("written");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn damage_behind_a_matching_hash_is_reported_and_justifies_no_pruning() {
+    let site = Site::start(|config| config.data_shards = 1).await;
+    for round in ["first", "second", "third"] {
+        site.fill(round, 5).await;
+        site.create();
+    }
+    make_unchecked(&site);
+    assert!(site.backup(&["verify"]).is_ok);
+
+    let snapshots = manifests(&site, 1);
+    snapshots[1..].iter().for_each(|path| damage(path));
+    let verified = site.backup(&["verify"]);
+    assert!(!verified.is_ok && verified.text.matches("LOST: ").count() == 2, "{verified:?}");
+    assert!(site.backup(&["prune", "--keep", "1ms"]).is_ok && snapshots[0].exists());
+    let (config, path) = site.write_config("restored");
+    let restored = site.backup(&["restore", "--config", &path]);
+    assert!(restored.is_ok && restored.text.contains("is damaged"), "{restored:?}");
+    let node = Node::start(config).await.expect("it starts");
+    assert!(exists(&node, &site.namespace.id, "third-4").await);
+
+    site.create();
+    assert!(newest_are_checked(&site), "although nothing has changed");
+    assert!(site.backup(&["prune", "--keep", "1ms"]).is_ok && site.backup(&["verify"]).is_ok);
+    tokio::join!(node.shutdown(), site.node.shutdown());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_continuous_backup_replaces_them_long_before_the_next_snapshot_is_due() {
+    let site = Site::start(|config| {
+        config.backup.storage = Some(config.data_dir.with_file_name("backup").to_string_lossy().into());
+        (config.backup.log_every, config.data_shards) = (Duration::from_secs(1), 1);
+    })
+    .await;
+    let copied = || testkit::until("new snapshots", crate::in_process::TIMEOUT, async || newest_are_checked(&site));
+    copied().await;
+    make_unchecked(&site);
+    copied().await;
+    site.node.shutdown().await;
+}
