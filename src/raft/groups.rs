@@ -26,6 +26,7 @@ use super::log::Log;
 use super::log_repair::repair;
 use super::machine::Machine;
 use super::network::{Factory, Peers, Recipients, MESSAGE_BYTES_MAX};
+use super::recover::Replica;
 use super::shard_time::ShardTime;
 use super::types::RaftHandle;
 use super::{
@@ -281,10 +282,14 @@ impl Groups {
         Ok(started)
     }
 
-    /// Fails if the stores of a shard that is not started would keep it from starting.
-    pub async fn check_stores(&self, shard: u32) -> Result<(), OpenError> {
+    /// Opens the replica of a shard that is not started, as its start would. `None` if the node has no data of it.
+    pub async fn open_replica(&self, shard: u32) -> Result<Option<Replica>, OpenError> {
         let _starting = self.starting.lock().await;
-        self.open_stores(shard).await.map(drop)
+        if !self.has_data(shard) {
+            return Ok(None);
+        }
+        let Stores { log, store, .. } = self.open_stores(shard).await?;
+        Ok(Some(Replica::new(self.identity.node, log, store)))
     }
 
     /// Opens the shard's log and state store and makes them agree, before openraft sees them.

@@ -47,7 +47,7 @@ async fn others_of_another_first(configs: &[Config]) -> Vec<Node> {
 }
 
 async fn refusal(config: Config) -> String {
-    format!("{:#}", Node::start(config).await.map(|_| ()).expect_err("it is refused"))
+    Node::start(config).await.map(|_| ()).expect_err("it is refused").to_string()
 }
 
 /// A node that has run as a single-node cluster gets the same `peers` as two new nodes, and starts after they have
@@ -226,17 +226,4 @@ async fn a_node_that_could_not_start_takes_part_in_no_recovery() {
     let other = elsewhere(&configs[1], &directory.path().join("other"));
     raise_watermark(&other, 1);
     assert!(refusal_of(&other).contains("had reached entry 1000000"));
-
-    // Damage after the survey stops the node before it agrees to the plan, so it does not wait for the other survivor.
-    let survivors = [&configs[0], &configs[1]].map(|config| open(config).expect("it is whole"));
-    let surveys = Vec::from_iter(survivors.iter().map(|survivor| survivor.survey().clone()));
-    let plan = |survivor: &Recovery| survivor.plan(surveys.clone()).expect("they have all shards");
-    let keeper = &configs[plan(&survivors[0]).kept[&1].node as usize - 1];
-    for survivor in survivors {
-        let plan = plan(&survivor);
-        survivor.run(plan).expect("it is stored");
-    }
-    raise_watermark(keeper, 1);
-    let why = tokio::time::timeout_at(soon(), refusal(keeper.clone())).await.expect("it does not wait");
-    assert!(why.contains("had reached entry 1000000"), "{why}");
 }

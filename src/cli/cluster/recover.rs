@@ -7,7 +7,7 @@ use everstep_backup::{self as backup, Succeeded};
 use everstep_base::config::Config;
 use everstep_base::tls::{Connector, Section};
 use everstep_cluster::lifecycle::Neighbours;
-use everstep_cluster::{Recovery, RecoveryPlan};
+use everstep_cluster::{BootstrapError, Recovery, RecoveryPlan};
 use prost::Message;
 use proto::everstep::admin::v1::Survey;
 
@@ -46,8 +46,12 @@ impl Recover {
     pub(super) async fn run(self) -> anyhow::Result<String> {
         let config = Config::load(&self.config)?;
         let node = config.node_id;
-        let recovery = Recovery::open(&config.data_dir, node, &config.cluster_id)
-            .with_context(|| format!("cannot recover node {node}"))?;
+        let recovery = match Recovery::open(&config.data_dir, node, &config.cluster_id) {
+            Err(BootstrapError::Store(error)) => {
+                bail!("cannot recover node {node}: {error}. See docs/disaster-recovery.md#if-a-survivor-fails")
+            }
+            opened => opened.with_context(|| format!("cannot recover node {node}"))?,
+        };
         self.warn_of_damage(&recovery);
         if let Some(path) = &self.survey {
             fs_err::write(path, encode(recovery.survey()))?;

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use anyhow::{ensure, Context};
 use bytes::Bytes;
 use everstep_base::blocking;
 use everstep_raft::{Command, Origin, Replica, StoppedNode};
@@ -85,7 +86,7 @@ impl Recovery {
             let ancestors =
                 tables::lineage(&replica.rows())?.into_iter().filter(|split| split.parent != shard).collect();
             let surveyed = SurveyedReplica { shard, last, time: tables::shard_time(&replica.rows())?, ancestors };
-            match verify_log(&stopped, shard).and_then(|()| replica.store().verify_files(&Default::default())) {
+            match verify(replica, stopped.log_store(), shard) {
                 Err(damage @ StoreError::Corrupt { .. }) => damaged.push((surveyed, damage)),
                 verified => verified.map(|()| survey.replicas.push(surveyed))?,
             }
@@ -183,14 +184,14 @@ impl Recovery {
     }
 }
 
-/// Reads a shard's whole log. An entry that cannot be read counts as damage, whatever the reason.
-fn verify_log(stopped: &StoppedNode, shard: u32) -> Result<(), StoreError> {
-    let (log, mut next) = (stopped.log_store().shard(shard)?, 0);
+/// Reads a replica's whole log and all its rows. An entry that cannot be read counts as damage, whatever the reason.
+fn verify(replica: &Replica, logs: &LogStore, shard: u32) -> Result<(), StoreError> {
+    let (log, mut next) = (logs.shard(shard)?, 0);
     let damaged = |error| StoreError::corrupt("log", error);
     while let Some(last) = log.read(next, u64::MAX, LOG_READ_BYTES).map_err(damaged)?.last() {
         next = last.id.index + 1;
     }
-    Ok(())
+    replica.store().verify_files(&Default::default())
 }
 
 /// Returns the UUIDs of the clusters that a node was recovered from. Their nodes are given up, also those that it has never heard of.
@@ -207,8 +208,13 @@ pub(super) async fn finish(server: &Server, addresses: &[String]) -> Result<(), 
     let (plan, this_node) =
         (RecoveryPlan::decode(&text).map_err(BootstrapError::Refused)?, server.directory.this_node());
     // Once this node has agreed, the others delete their replicas of these shards.
-    for (&shard, _) in plan.kept.iter().filter(|(_, kept)| kept.node == this_node) {
-        server.groups.check_stores(shard).await?;
+    for (&shard, kept) in plan.kept.iter().filter(|(_, kept)| kept.node == this_node) {
+        require_as_surveyed(server, shard, kept.last).await.map_err(|why| {
+            BootstrapError::Refused(format!(
+                "node {this_node} cannot keep its replica of shard {shard}, as the recovery has planned: {why:#}. See \
+                 docs/disaster-recovery.md#if-a-survivor-fails"
+            ))
+        })?;
     }
     server.directory.peers.identity().set_origin(origin_of(&plan));
     for round in 0_u64.. {
@@ -250,6 +256,13 @@ pub(super) async fn finish(server: &Server, addresses: &[String]) -> Result<(), 
     // With a store of the system shard, even an empty one, the node knows that it is a member.
     blocking::in_place(|| server.groups.directory(SYSTEM_SHARD).create())?;
     Ok(server.write_note(identity::Note::Recovery, String::new()).await?)
+}
+
+/// Fails unless this node's replica of a shard is whole, and has the entry `last`.
+async fn require_as_surveyed(server: &Server, shard: u32, last: LogId) -> anyhow::Result<()> {
+    let replica = server.groups.open_replica(shard).await?.context("it is gone")?;
+    ensure!(replica.last() >= Some(last), "it no longer has entry {}", last.index);
+    Ok(blocking::in_place(|| verify(&replica, server.groups.log_store(), shard))?)
 }
 
 /// Keeps the recovered node from waiting for the old cluster's standbys and lost nodes.

@@ -93,6 +93,7 @@ fn survivors_find_each_other_at_new_addresses() {
 fn a_recovery_keeps_no_damaged_replica() {
     passes(&["1000187"], "faults");
     passes(&["1000287"], "faults");
+    passes(&["1000387"], "faults");
 }
 
 #[test]

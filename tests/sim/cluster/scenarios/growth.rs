@@ -1,18 +1,15 @@
 //! Clusters gain and lose nodes, move their replicas and split their shards.
 
-use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
 use everstep_backup::RestoreOptions;
 use everstep_base::simulation::DiskAccess;
-use everstep_cluster::{has_planned_voters, problems, splits, Recovery, RecoveryPlan};
-use everstep_storage::{LogStore, ReplicaDirectory, Resources, FIRST_ENTRY};
+use everstep_cluster::{has_planned_voters, problems, splits};
+use everstep_storage::ReplicaDirectory;
 use proto::everstep::admin::v1::{
     ClusterStatusResponse, RemoveNodeRequest, ReplicaStatus, SetReplicasRequest, ShardStatus, SplitShardsRequest,
-    Survey,
 };
-use proto::temporal::api::common::v1::{Payload, Payloads};
-use proto::temporal::api::workflowservice::v1::{DescribeTaskQueueRequest, StartWorkflowExecutionRequest};
+use proto::temporal::api::workflowservice::v1::DescribeTaskQueueRequest;
 use statemachine::state::Replicas;
 use statemachine::testing::harness::START;
 use tokio::time::sleep;
@@ -21,9 +18,8 @@ use super::failover::{self, CLOCK_ERROR};
 use super::mishaps::{backup_catches_up, episode};
 use crate::faults::{self, DiskFault, Fault, LinkFault};
 use crate::load::{self, Load};
-use crate::machines::Order;
-use crate::operator::{admin, bring_up, eventually, seconds, serving, status, within};
-use crate::site::{address, Site, PEER_PORT};
+use crate::operator::{admin, bring_up, eventually, seconds, status, within};
+use crate::site::Site;
 use crate::workers::{client, queue, NAMESPACE};
 use crate::world::{self, percent, pick, require};
 use crate::{checks, machines};
@@ -297,163 +293,6 @@ pub async fn with_a_standby() {
     come_to_rest(&standby).await;
     checks::workflows_finish(&standby, &load, "progress").await;
     checks::nothing_is_lost(&standby, &load, until.unwrap_or(Duration::MAX)).await;
-}
-
-fn open_for_recovery(site: &Site, node: u64) -> Recovery {
-    Recovery::open(&machines::data_dir(node), node, &site.config(node).cluster_id).expect("it is stopped")
-}
-
-fn survey_all(site: &Site) -> Vec<Survey> {
-    site.nodes.iter().map(|&node| open_for_recovery(site, node).survey().clone()).collect()
-}
-
-fn plan_of_all(site: &Site) -> RecoveryPlan {
-    let surveys = survey_all(site);
-    open_for_recovery(site, site.nodes[0]).plan(surveys).expect("each slot has a replica left")
-}
-
-/// Recovers a cluster from all its nodes, and returns their surveys.
-fn recover_all(site: &Site) -> Vec<Survey> {
-    let surveys = survey_all(site);
-    for recovery in site.nodes.iter().map(|&node| open_for_recovery(site, node)) {
-        let plan = recovery.plan(surveys.clone()).expect("each slot has a replica left");
-        recovery.run(plan).expect("it is written");
-    }
-    surveys
-}
-
-/// All survivors start at other peer addresses than their rows have.
-pub async fn survivors_move() {
-    let mut site = Site::new(1..=3, None);
-    come_to_rest(&site).await;
-    faults::inject([1, 2, 3].map(faults::crash)).await;
-    faults::heal();
-    site.nodes.pop();
-    site.forget_founders();
-    let is_new = plan_of_all(&site).uuid != plan_of_all(&site).uuid;
-    require(is_new, "safety", || "two recoveries from the same data get the same UUID".into());
-    recover_all(&site);
-    for (node, other) in pick(&[[(1, 2), (2, 1)], [(2, 1), (1, 2)]]) {
-        let mut config = site.config(node);
-        config.listen.peer.set_port(PEER_PORT + 1);
-        config.join = vec![address(other, PEER_PORT + 1)];
-        machines::order(node, Order::Start(config.into())).await;
-        seconds(1).await;
-    }
-    eventually(30, "progress", async || {
-        let serving = serving(&site.nodes).await;
-        (serving == site.nodes).then_some(()).ok_or_else(|| format!("only {serving:?} serve"))
-    })
-    .await;
-    require(failover::writes(&site).await, "progress", || "the recovered cluster takes no start".into());
-}
-
-/// The replica that a recovery would keep has a damaged payload in this folder, and another survivor has a whole one.
-pub async fn survivor_is_damaged(folder: &str) {
-    let mut site = Site::new(1..=3, None).with_one_shard();
-    bring_up(&site).await;
-    let data = Vec::from_iter((0..8192).map(|_| world::random(|random| random.below(256)) as u8)).into();
-    let request = StartWorkflowExecutionRequest {
-        input: Some(Payloads { payloads: vec![Payload { data, ..Default::default() }] }),
-        ..load::order("large", "nobody")
-    };
-    within(5, client(1).start_workflow_execution(request)).await.expect("all nodes work");
-    // A replica does not open without its last entry.
-    load::start_order(client(1), "later", "nobody").await.expect("all nodes work");
-    seconds(1).await;
-    faults::inject([1, 2, 3].map(Fault::Killed)).await;
-    faults::heal();
-    site.nodes.pop();
-    site.forget_founders();
-    let chosen = plan_of_all(&site).kept[&1].node;
-    let files = fs_err::read_dir(machines::data_dir(chosen).join(folder)).expect("it exists").flatten();
-    let blob = files.map(|file| file.path()).find(|path| path.extension().is_some_and(|it| it == "blob"));
-    let file = fs_err::File::options().write(true).open(blob.expect("the payload has a file"));
-    file.and_then(|file| file.file().write_all_at(b"damage", 4000)).expect("it is writable");
-    require(plan_of_all(&site).kept[&1].node != chosen, "safety", || "the damaged replica is kept".into());
-    recover_all(&site);
-    site.start_all().await;
-    add_nodes(&mut site, 1).await;
-    come_to_rest(&site).await;
-    checks::replicas_are_equal(&site.nodes).await;
-}
-
-pub async fn recovered_from_several_nodes(are_pods: bool) {
-    let mut site = Site::new(1..=pick(&[5, 6]), None);
-    if are_pods {
-        site.install_as_pods().await;
-    }
-    bring_up(&site).await;
-    let load = Load::start(&site.nodes, 300);
-    begin_splits(&site).await;
-    let last_shard = come_to_rest(&site).await.shards.pop().expect("there are shards").shard;
-    let until = world::now();
-    seconds(2).await;
-    faults::inject(site.nodes.iter().map(|&node| Fault::Killed(node))).await;
-    faults::heal();
-    let lost = [pick(&site.nodes), pick(&site.nodes)];
-    site.nodes.retain(|node| !lost.contains(node));
-    site.forget_founders();
-    site.nodes.iter().for_each(|node| leave_traces_of_children(*node, last_shard));
-    let surveys = recover_all(&site);
-    let first = site.nodes[0];
-    let replan = |surveys: &[Survey]| {
-        let recovery = open_for_recovery(&site, first);
-        recovery.plan(surveys.to_vec()).and_then(|plan| recovery.run(plan))
-    };
-    if replan(&surveys[..surveys.len() - 1]).is_ok() {
-        world::count("forgotten surveys");
-        site.start_all().await;
-        seconds(5).await;
-        faults::inject([Fault::Killed(first)]).await;
-        faults::heal();
-        replan(&surveys).expect("nothing has changed");
-    }
-    load.use_nodes(&site.nodes);
-    bring_up(&site).await;
-    begin_splits(&site).await;
-    come_to_rest(&site).await;
-    checks::nothing_is_lost(&site, &load, until).await;
-}
-
-/// One survivor has a shard from before its split. The other knows of the split, and has no child.
-pub async fn recovery_undoes_a_split() {
-    let mut site = Site::new(1..=5, None).with_one_shard();
-    let voters = come_to_rest(&site).await.shards.swap_remove(1).voters;
-    let (old, image) = (voters[0], machines::data_dir(voters[0]).with_extension("image"));
-    machines::copy_at_rest(&machines::data_dir(old), &image);
-    ask_for_shards(&site, 2).await;
-    come_to_rest(&site).await;
-    faults::inject(site.nodes.iter().map(|&node| Fault::PoweredOff(node))).await;
-    faults::heal();
-    machines::copy(&image, &machines::data_dir(old));
-    let other = site.nodes.iter().copied().find(|node| *node != old).expect("there are five");
-    for shard in [2, 3] {
-        let directory = ReplicaDirectory::new(&machines::data_dir(other).join("state"), shard);
-        directory.begin_drop().and_then(|()| directory.finish_drop()).expect("it is written");
-    }
-    site.nodes = vec![old, other];
-    site.forget_founders();
-    recover_all(&site);
-    site.start_all().await;
-    for node in [old, other] {
-        let id = format!("at {node}");
-        let start = async || load::start_order(client(node), &id, "nobody").await.map_err(|error| error.to_string());
-        eventually(60, "progress", start).await;
-    }
-    add_nodes(&mut site, 1).await;
-    ask_for_shards(&site, 2).await;
-    come_to_rest(&site).await;
-}
-
-/// Gives a stopped node a tombstone and an empty replica of the next shards, as a split does whose children are lost.
-pub(super) fn leave_traces_of_children(node: u64, last_shard: u32) {
-    let directory = machines::data_dir(node);
-    let log =
-        LogStore::open_offline(&directory.join("log"), &Resources::new(Default::default())).expect("it is stopped");
-    log.shard(last_shard + 1).and_then(|log| log.erase(FIRST_ENTRY, Box::new(|| {}))).expect("it is written");
-    log.close();
-    ReplicaDirectory::new(&directory.join("state"), last_shard + 2).create().expect("it is written");
 }
 
 /// A voter that was away can reach only a former fellow voter, whose replica was dropped and is now empty.

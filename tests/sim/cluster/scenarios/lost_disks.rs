@@ -9,8 +9,8 @@ use proto::everstep::admin::v1::RemoveNodeRequest;
 use statemachine::state::Replicas;
 use tokio::time::{sleep, timeout};
 
-use super::growth;
 use super::mishaps::backup_catches_up;
+use super::{growth, recoveries};
 use crate::faults::{BucketFault, Fault};
 use crate::load::{self, Load};
 use crate::machines::{self, data_dir, exit_of, Order};
@@ -234,7 +234,7 @@ pub async fn recovered_first_node() {
     bring_up(&site).await;
     faults::inject([1, 2, 3].map(faults::crash)).await;
     site.nodes.truncate(1);
-    growth::leave_traces_of_children(1, site.config(1).data_shards);
+    recoveries::leave_traces_of_children(1, site.config(1).data_shards);
     let recovery = Recovery::open(&data_dir(1), 1, &site.config(1).cluster_id).expect("it is stopped");
     recovery.plan(Vec::new()).and_then(|plan| recovery.run(plan)).expect("it has all shards");
     world::count("recoveries");
@@ -329,7 +329,7 @@ pub async fn removed_machines_are_reused() {
     }
 }
 
-/// All disks return to images that are older than the backup, whose bucket is slow. The status must never be without a problem.
+/// All disks return to images that are older than the backup. Whatever hinders its bucket, the status must never be without a problem.
 pub async fn older_than_the_backup(hindrance: BucketFault) {
     let (site, image) = (Site::new(1..=3, Some(1)).with_one_shard(), |node| data_dir(node).with_extension("image"));
     bring_up(&site).await;

@@ -8,6 +8,7 @@ mod growth;
 mod last_replicas;
 mod lost_disks;
 mod mishaps;
+mod recoveries;
 mod settings;
 
 use self::last_replicas::{Ending, Witness};
@@ -141,11 +142,12 @@ async fn of_growth(seed: u64) {
         4 if seed % 100 == 64 => last_replicas::uncopied_log(true).await,
         4 => growth::restored_within_a_split().await,
         5 | 6 => growth::with_a_standby().await,
-        7 if seed % 1000 == 187 => growth::survivor_is_damaged("state/1/gen-1").await,
-        7 if seed % 1000 == 287 => growth::survivor_is_damaged("log").await,
-        7 if seed % 100 == 87 => growth::survivors_move().await,
-        7 if seed % 100 == 97 => growth::recovery_undoes_a_split().await,
-        7 => growth::recovered_from_several_nodes(seed % 20 == 7).await,
+        7 if seed % 1000 == 187 => recoveries::survivor_is_damaged("state/1/gen-1").await,
+        7 if seed % 1000 == 287 => recoveries::survivor_is_damaged("log").await,
+        7 if seed % 1000 == 387 => recoveries::kept_replica_changes().await,
+        7 if seed % 100 == 87 => recoveries::survivors_move().await,
+        7 if seed % 100 == 97 => recoveries::recovery_undoes_a_split().await,
+        7 => recoveries::recovered_from_several_nodes(seed % 20 == 7).await,
         8 => growth::stale_voter_meets_a_new_replica().await,
         _ => growth::founder_without_its_shards().await,
     }
