@@ -28,6 +28,12 @@ pub(super) async fn read_segment(storage: &Storage, folder: &str, name: LogName)
     Ok(entries.filter(|entries| entries.iter().map(|entry| entry.index).eq(name.first..=name.last)))
 }
 
+/// Reads a bad segment a second time, because it may only have been corrupted in transit.
+pub(super) async fn is_whole_segment(storage: &Storage, folder: &str, name: LogName) -> anyhow::Result<bool> {
+    let read = || read_segment(storage, folder, name);
+    Ok(read().await?.is_some() || read().await?.is_some())
+}
+
 /// Streams a snapshot file's contents to `take`. Returns whether the file exists and matches its hash.
 pub(super) async fn read_file(
     storage: &Storage,

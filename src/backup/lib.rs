@@ -49,7 +49,7 @@ pub use everstep_objectstore::{Keys, Storage};
 pub use prune::{delete, prune, Pruned};
 pub use ranges::{format_time, TimeRange};
 pub use restore::{describe_successor, restore, RestoreOptions, Restored};
-pub use source::Source;
+pub use source::{checks_snapshots, Source};
 pub use spread::rebuild_own_shards;
 pub use standby::{claim_for_recovery, follow, Fence, Succeeded, Switch};
 pub use verify::{rehearse, verify, Rehearsal, Verified};

@@ -3,6 +3,7 @@
 //! A parent restores the moments before its split, and its children the later ones. A child needs no snapshot of its own
 //! while the backup has its parent's last rows.
 
+use proto::everstep::peer::v1::SnapshotManifest;
 use statemachine::split::{layout, FIRST_INDEX};
 use statemachine::state::Split;
 
@@ -54,6 +55,26 @@ impl StoredCluster {
     /// Returns the snapshots from which a shard can be restored to a time, the newest first.
     pub(super) fn snapshots_for(&self, shard: usize, time: i64) -> Vec<SnapshotName> {
         self.shards[shard].snapshots_for(time, self.inherited(shard))
+    }
+
+    /// Returns the snapshots that a restore of the moment begins with, by shard. Those of parents follow the inherited ones.
+    pub(super) fn bases(&self, moment: i64) -> Option<Vec<(usize, SnapshotName)>> {
+        let mut bases = Vec::new();
+        for shard in self.shards_at(moment) {
+            let mut base = (shard, *self.snapshots_for(shard, moment).first()?);
+            while !bases.contains(&base) {
+                bases.push(base);
+                if Some(base.1) == self.inherited(base.0) {
+                    base = self.parent_snapshot(base.0)?;
+                }
+            }
+        }
+        Some(bases)
+    }
+
+    /// Returns `None` for an inherited snapshot.
+    pub(super) fn manifest(&self, (shard, snapshot): (usize, SnapshotName)) -> Option<&SnapshotManifest> {
+        self.shards[shard].snapshots.get(&snapshot)?.as_ref()
     }
 
     pub(super) fn newest_snapshot(&self, shard: usize) -> Option<SnapshotName> {

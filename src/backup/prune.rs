@@ -1,7 +1,7 @@
 //! Applies the retention period to a cluster's backup, or deletes the backup entirely.
 //!
 //! Each shard keeps the newest snapshot that can restore the start of the retention period, and everything after it.
-//! That snapshot's files are verified before older snapshots are deleted, because those could be the only intact ones.
+//! All that this first moment needs is read before anything older is deleted, because the older objects could be the only intact ones.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -11,9 +11,9 @@ use anyhow::ensure;
 use chrono::Utc;
 use everstep_base::boxed;
 
-use super::checks::FileChecks;
+use super::checks::{is_whole_segment, FileChecks};
 use super::objects::{file_path, ShardObjects, SnapshotName, CLUSTER};
-use super::{unchecked, Storage, StoredCluster, TimeRange};
+use super::{unchecked, Problem, Storage, StoredCluster, TimeRange};
 
 /// Minimum age at which a file that no manifest refers to is deleted. A younger file may belong to a snapshot that is
 /// still being copied, because the manifest is stored last.
@@ -30,6 +30,8 @@ pub struct Pruned {
     pub bytes: u64,
     /// The moments that can be restored afterwards.
     pub left: Vec<TimeRange>,
+    /// The damage that was met. Only a verification looks for all of it.
+    pub damaged: Vec<Problem>,
 }
 
 /// Removes what is not needed to restore the moments within the last `keep`. The latest moment stays, however old it is.
@@ -56,8 +58,10 @@ pub(super) async fn with_checks(
     scratch: Option<&Path>,
 ) -> anyhow::Result<Pruned> {
     let oldest = everstep_base::clock::now().saturating_sub(i64::try_from(keep.as_nanos()).unwrap_or(i64::MAX));
-    let Some(kept) = intact_snapshots_to_keep(storage, &mut cluster, oldest, checks, scratch).await? else {
-        return Ok(Pruned::default());
+    let mut damaged = Vec::new();
+    let Some(kept) = intact_snapshots_to_keep(storage, &mut cluster, oldest, (checks, scratch), &mut damaged).await?
+    else {
+        return Ok(Pruned { damaged, ..Pruned::default() });
     };
     let (bytes, mut objects) = (cluster.bytes(), 0);
     for (shard, kept) in kept.into_iter().enumerate() {
@@ -76,54 +80,64 @@ pub(super) async fn with_checks(
             storage.raw().delete_unfinished(&format!("{folder}/{kind}"), UNUSED_FILES_KEPT)?;
         }
     }
-    Ok(Pruned { objects, bytes: bytes - cluster.bytes(), left: cluster.ranges() })
+    Ok(Pruned { objects, bytes: bytes - cluster.bytes(), left: cluster.ranges(), damaged })
 }
 
-/// Returns each shard's oldest snapshot to keep. Verifies its files first, and falls back to an older snapshot if any
-/// is damaged.
+/// Returns each shard's oldest snapshot to keep. If that removes anything, first reads all that the first moment needs. Damaged objects
+/// move from `cluster` to `damaged`, which may keep older ones.
 async fn intact_snapshots_to_keep(
     storage: &Storage,
     cluster: &mut StoredCluster,
     oldest: i64,
-    checks: &mut FileChecks,
-    scratch: Option<&Path>,
+    (checks, scratch): (&mut FileChecks, Option<&Path>),
+    damaged: &mut Vec<Problem>,
 ) -> anyhow::Result<Option<Vec<SnapshotName>>> {
-    'again: loop {
-        let Some(kept) = snapshots_to_keep(cluster, oldest) else { return Ok(None) };
-        for (shard, name) in kept.iter().enumerate() {
-            let (has_parent, objects) = (cluster.inherited(shard).is_some(), &cluster.shards[shard]);
-            let has_older = has_parent || objects.snapshots.keys().next() != Some(name);
-            let Some(manifest) = objects.snapshots.get(name).and_then(Option::as_ref).filter(|_| has_older) else {
-                continue;
-            };
-            let damaged = match scratch {
-                _ if manifest.is_checked => checks.damaged(storage, &cluster.folder(shard), manifest).await?,
-                Some(scratch) => Vec::from_iter(unchecked::damage(storage, cluster, (shard, *name), scratch).await?),
-                None => return Ok(None),
-            };
-            damaged.iter().for_each(|path| cluster.shards[shard].remove(path));
-            if !damaged.is_empty() {
-                continue 'again;
-            }
+    loop {
+        let Some(moment) = first_moment(cluster, oldest) else { return Ok(None) };
+        let Some((bases, kept)) = cluster.bases(moment).zip(snapshots_to_keep(cluster, moment)) else {
+            return Ok(None);
+        };
+        if cluster.shards.iter().zip(&kept).all(|(objects, kept)| unused(objects, *kept, oldest).is_empty()) {
+            return Ok(Some(kept));
         }
-        return Ok(Some(kept));
+        let mut found = Vec::new();
+        for base @ (shard, snapshot) in bases {
+            let folder = cluster.folder(shard);
+            let mut paths = match (cluster.manifest(base), scratch) {
+                (None, _) => Vec::new(),
+                (Some(manifest), _) if manifest.is_checked => checks.damaged(storage, &folder, manifest).await?,
+                (Some(_), Some(scratch)) => Vec::from_iter(unchecked::damage(storage, cluster, base, scratch).await?),
+                (Some(_), None) => return Ok(None),
+            };
+            for segment in cluster.shards[shard].log_after(snapshot.index) {
+                paths.extend((!is_whole_segment(storage, &folder, segment).await?).then(|| segment.path()));
+                if segment.time >= moment {
+                    break;
+                }
+            }
+            found.extend(paths.into_iter().map(|path| (shard, path)));
+        }
+        if found.is_empty() {
+            return Ok(Some(kept));
+        }
+        for (shard, path) in found {
+            cluster.shards[shard].remove(&path);
+            damaged.push(Problem::Damaged { shard, path });
+        }
     }
 }
 
-/// Returns each shard's snapshot for the first restorable moment at or after `oldest`, or for the latest restorable
-/// moment if all are older.
-fn snapshots_to_keep(cluster: &StoredCluster, oldest: i64) -> Option<Vec<SnapshotName>> {
+/// Returns the first restorable moment at or after `oldest`, or the latest restorable moment if all are older.
+fn first_moment(cluster: &StoredCluster, oldest: i64) -> Option<i64> {
     let first = cluster.ranges().iter().find(|range| range.until >= oldest).map(|range| range.from.max(oldest));
-    let moment = first.or(cluster.latest())?;
+    first.or(cluster.latest())
+}
+
+/// Returns each shard's oldest snapshot that the moments from this one on need.
+fn snapshots_to_keep(cluster: &StoredCluster, moment: i64) -> Option<Vec<SnapshotName>> {
     let mut kept = vec![BEFORE_ALL; cluster.shards.len()];
     cluster.splits_until(moment).for_each(|split| kept[split.parent as usize] = AFTER_ALL);
-    for mut shard in cluster.shards_at(moment) {
-        kept[shard] = *cluster.snapshots_for(shard, moment).first()?;
-        while Some(kept[shard]) == cluster.inherited(shard) {
-            let (parent, snapshot) = cluster.parent_snapshot(shard)?;
-            (kept[parent], shard) = (snapshot, parent);
-        }
-    }
+    cluster.bases(moment)?.into_iter().for_each(|(shard, snapshot)| kept[shard] = snapshot);
     // While a parent stays, a missing beginning of a child's log would look like a loss.
     for split in &cluster.splits {
         if kept[split.parent as usize] != AFTER_ALL {
@@ -182,7 +196,8 @@ mod tests {
             first_shards: shards.len() as u32 - 1,
             ..StoredCluster::default()
         };
-        let kept = snapshots_to_keep(&cluster, oldest * MS).expect("something can be restored");
+        let moment = first_moment(&cluster, oldest * MS).expect("something can be restored");
+        let kept = snapshots_to_keep(&cluster, moment).expect("it can be restored");
         for (objects, kept) in cluster.shards.iter_mut().zip(kept) {
             unused(objects, kept, oldest * MS).iter().for_each(|path| objects.remove(path));
         }

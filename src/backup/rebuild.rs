@@ -69,8 +69,7 @@ pub(super) async fn install(
     (shard, snapshot): (usize, SnapshotName),
     replica: &mut Rebuild,
 ) -> anyhow::Result<Option<String>> {
-    let (folder, objects) = (&cluster.folder(shard), &cluster.shards[shard]);
-    let manifest = objects.snapshots.get(&snapshot).and_then(Option::as_ref).context("no snapshot")?;
+    let (folder, manifest) = (&cluster.folder(shard), cluster.manifest((shard, snapshot)).context("no snapshot")?);
     let Ok(mut receiver) = blocking::in_place(|| replica.receive(manifest.clone())) else {
         return Ok(Some(snapshot.path()));
     };

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use super::checks::read_segment;
+use super::checks::is_whole_segment;
 use super::copies::Copies;
 use super::log_copy::LogCopy;
 use super::objects::{Description, LogName, CLUSTER};
@@ -78,8 +78,7 @@ impl Copies {
     pub(super) async fn repair_log(&self, shard: usize) -> anyhow::Result<()> {
         let (folder, segments) = (self.folder(shard), self.newest_log(shard));
         for segment in segments {
-            let read = || read_segment(&self.storage, &folder, segment);
-            if read().await?.is_none() && read().await?.is_none() {
+            if !is_whole_segment(&self.storage, &folder, segment).await? {
                 self.delete(shard, &segment.path()).await?;
             }
         }

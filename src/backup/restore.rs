@@ -67,6 +67,10 @@ pub async fn restore(storage: &Storage, options: RestoreOptions<'_>, config: &Co
         true => choose_primary(storage, clusters).await?,
         false => choose(storage, clusters, options.moment)?,
     };
+    // A standby goes on to read the rest.
+    if options.moment.is_none() && !options.standby && cluster.problems().contains(&Problem::NoProgress) {
+        return Err(cannot_restore(&cluster, " to its latest moment, which is unknown", &[]));
+    }
     let moment = options.moment.or(cluster.copied_until()).ok_or_else(|| cannot_restore(&cluster, "", &[]))?;
     let mut damaged = Vec::new();
     if !cluster.can_restore(moment) {

@@ -66,8 +66,9 @@ impl Copies {
         if newest >= Some(at_least) {
             return Ok(());
         }
-        let mut failures = Vec::new();
-        for mut replica in self.source.replicas(shard).await? {
+        let (mut replicas, mut failures) = (self.source.replicas(shard).await?, Vec::new());
+        replicas.sort_by_key(|replica| !replica.checks_snapshots);
+        for mut replica in replicas {
             match self.copy_from(&mut replica, at_least).await {
                 Ok(()) => return Ok(()),
                 Err(Failure::Node(error)) => failures.push(self.source.failed(&replica, &error)),

@@ -11,7 +11,7 @@ use everstep_cluster::{failover, splits};
 use everstep_raft::Origin;
 use parking_lot::{Mutex, MutexGuard};
 use proto::everstep::admin::v1::admin_client::AdminClient;
-use proto::everstep::admin::v1::{ClusterStatusRequest, ClusterStatusResponse, GreetRequest, ShardStatus};
+use proto::everstep::admin::v1::{ClusterStatusRequest, ClusterStatusResponse, GreetRequest, NodeStatus, ShardStatus};
 use proto::everstep::backup::v1::source_client::SourceClient;
 use statemachine::Format;
 use tokio::time::Instant;
@@ -56,6 +56,7 @@ struct Seen {
 pub(super) struct Replica {
     pub(super) shard: u32,
     node: u64,
+    pub(super) checks_snapshots: bool,
     pub(super) client: SourceClient<Channel>,
 }
 
@@ -134,7 +135,8 @@ impl SourceCluster {
     pub(super) fn has_checking_replica(&self, shard: usize) -> bool {
         let status = &self.seen().status;
         let shard = status.shards.iter().find(|status| status.shard as usize == shard);
-        shard.into_iter().flat_map(nodes_to_copy).any(|node| checks_snapshots(status, node))
+        let nodes = shard.map(nodes_to_copy).unwrap_or_default();
+        status.nodes.iter().any(|node| nodes.contains(&node.node_id) && checks_snapshots(node))
     }
 
     pub(super) fn is_splitting(&self) -> bool {
@@ -150,7 +152,7 @@ impl SourceCluster {
     }
 
     /// Returns the replicas from which a shard can be copied, in order of preference. The order stays the same until a
-    /// replica fails or is upgraded: each replica has different RocksDB files, so switching would upload a full snapshot instead of
+    /// replica fails: each replica has different RocksDB files, so switching would upload a full snapshot instead of
     /// only the new files.
     pub(super) async fn replicas(&self, shard: usize) -> anyhow::Result<Vec<Replica>> {
         self.refresh_if_old().await?;
@@ -158,11 +160,12 @@ impl SourceCluster {
         let status = seen.status.shards.iter().chain(&seen.status.retired_shards).find(|status| status.shard == shard);
         let mut nodes = status.map(nodes_to_copy).unwrap_or_default();
         ensure!(!nodes.is_empty(), "no node that is up has an up-to-date replica");
-        nodes.sort_by_key(|node| (!checks_snapshots(&seen.status, *node), seen.failures.get(&(shard, *node))));
+        nodes.sort_by_key(|node| seen.failures.get(&(shard, *node)));
         let replica = |node: u64| {
             let status = seen.status.nodes.iter().find(|status| status.node_id == node).context("unknown node")?;
             let client = SourceClient::new(self.source.connect(&status.peer_address)?);
-            Ok(Replica { shard, node, client: client.max_decoding_message_size(MESSAGE_BYTES_MAX) })
+            let checks_snapshots = checks_snapshots(status);
+            Ok(Replica { shard, node, checks_snapshots, client: client.max_decoding_message_size(MESSAGE_BYTES_MAX) })
         };
         nodes.into_iter().map(replica).collect()
     }
@@ -214,8 +217,9 @@ fn nodes_to_copy(status: &ShardStatus) -> Vec<u64> {
     usable.iter().map(|replica| replica.node_id).collect()
 }
 
-fn checks_snapshots(status: &ClusterStatusResponse, node: u64) -> bool {
-    status.nodes.iter().any(|status| status.node_id == node && status.format >= Format::V4.number())
+/// Returns false for a version before 0.4.0, which may hash and copy a damaged file.
+pub fn checks_snapshots(node: &NodeStatus) -> bool {
+    node.format >= Format::V4.number()
 }
 
 /// Waits for a node's next message, for at most `SILENCE_MAX`.

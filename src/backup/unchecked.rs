@@ -3,11 +3,28 @@
 
 use std::path::Path;
 
-use anyhow::Context;
+use anyhow::{bail, Context};
 
 use super::objects::{ShardObjects, SnapshotName};
 use super::rebuild::{in_scratch, install};
-use super::{Storage, StoredCluster};
+use super::{Copies, Problem, Storage, StoredCluster};
+
+impl Copies {
+    /// Fails if a node of a version before 0.4.0 has copied damage into a snapshot that this moment begins with.
+    pub async fn check_old_snapshots(&self, moment: i64, scratch: &Path) -> anyhow::Result<()> {
+        let cluster = self.known().stored.clone();
+        for base @ (shard, _) in cluster.bases(moment).context("the moment cannot be restored")? {
+            if cluster.manifest(base).is_none_or(|manifest| manifest.is_checked) {
+                continue;
+            }
+            if let Some(path) = damage(&self.storage, &cluster, base, scratch).await? {
+                let problem = Problem::Damaged { shard, path };
+                bail!("{problem}: a node has copied a damaged file. Upgrade the nodes one by one, which stops that one, and try again");
+            }
+        }
+        Ok(())
+    }
+}
 
 /// Returns the path of a damaged object of the snapshot, if there is one.
 pub(super) async fn damage(

@@ -113,6 +113,8 @@ struct Create {
     rate: u64,
     #[command(flatten)]
     nodes: Nodes,
+    #[command(flatten)]
+    scratch: Scratch,
 }
 
 #[derive(clap::Args)]
@@ -274,8 +276,11 @@ pub(super) async fn with_progress(
 
 impl Create {
     async fn run(self, storage: &Arc<Storage>, output: Output) -> anyhow::Result<()> {
+        let scratch = self.scratch.folder()?;
         let copies = Copies::open(storage, &self.nodes.source()?, self.rate).await?;
-        let moment = format_time(copies.create().await?);
+        let moment = copies.create().await?;
+        copies.check_old_snapshots(moment, &scratch).await?;
+        let moment = format_time(moment);
         let has_gaps = !copies.take_gaps().is_empty();
         if has_gaps {
             eprintln!("Some earlier moments cannot be restored: the nodes no longer have their log. See `everstep backup list`.");
@@ -375,6 +380,7 @@ impl Prune {
     async fn run(self, storage: &Storage, output: Output) -> anyhow::Result<()> {
         let cluster = backup::select(storage, self.stored.cluster.as_deref()).await?;
         let pruned = backup::prune(storage, cluster, self.keep, self.dry_run, &self.scratch.folder()?).await?;
+        pruned.damaged.iter().for_each(|problem| eprintln!("warning: {problem}; see `everstep backup verify`"));
         let done = if self.dry_run { "would be removed" } else { "removed" };
         let text = format!(
             "{} objects {done} ({} MB)\n{}",
@@ -384,7 +390,9 @@ impl Prune {
         );
         let restorable = report::ranges_json(&pruned.left);
         let json = json!({ "objects": pruned.objects, "bytes": pruned.bytes, "dry_run": self.dry_run, "restorable": restorable });
-        output.print(&text, &json)
+        output.print(&text, &json)?;
+        ensure!(!pruned.left.is_empty(), "nothing can be restored, so nothing is removed");
+        Ok(())
     }
 }
 

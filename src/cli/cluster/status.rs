@@ -33,6 +33,7 @@ pub(super) fn to_json(status: &ClusterStatusResponse) -> Value {
             "time": (backup.time > 0).then(|| format_time(backup.time)),
             "age_seconds": age(backup).map(|age| age.as_secs()),
             "error": Some(&backup.error).filter(|error| !error.is_empty()),
+            "checked": old_backup_node(status).is_none(),
         })),
         "quarantined_count": status.quarantined_count,
         "quarantined": status.quarantined.iter().map(quarantine::to_json).collect::<Vec<_>>(),
@@ -173,14 +174,24 @@ fn backup(status: &ClusterStatusResponse) -> String {
     if failover::following(status).is_some() {
         return "The backup of this cluster begins at its promotion.".into();
     }
-    let state = match age(backup) {
-        Some(age) => format!("can be restored to {} ({} s ago)", format_time(backup.time), age.as_secs()),
-        None => "has no moment that is known to be restorable".into(),
+    let reached = age(backup).map(|age| format!("{} ({} s ago)", format_time(backup.time), age.as_secs()));
+    let state = match (reached, old_backup_node(status)) {
+        (Some(reached), None) => format!("can be restored to {reached}"),
+        (Some(reached), Some(node)) => format!(
+            "is copied up to {reached}, but NOT CHECKED by the old version of node {node}; `everstep backup verify` checks it"
+        ),
+        (None, _) => "has no moment that is known to be restorable".into(),
     };
     match backup.error.as_str() {
         "" => format!("The backup {state}."),
         error => format!("The backup {state}, and FAILS: {error}"),
     }
+}
+
+/// Returns the node that runs the backup, if its version may store damaged files.
+fn old_backup_node(status: &ClusterStatusResponse) -> Option<u64> {
+    let leader = status.shards.first()?.leader;
+    status.nodes.iter().any(|node| node.node_id == leader && !everstep_backup::checks_snapshots(node)).then_some(leader)
 }
 
 fn archive(status: &ClusterStatusResponse) -> String {
@@ -321,6 +332,9 @@ mod tests {
         status.nodes[1].backup = Some(BackupStatus { time: now(), ..Default::default() });
         status.nodes[0].backup =
             Some(BackupStatus { time: now() - 7200 * SECOND, error: "denied".into(), ..Default::default() });
+        status.nodes[0].format = 3;
+        assert!(to_table(&status).contains("NOT CHECKED") && to_json(&status)["backup"]["checked"] == false);
+        status.nodes[0].format = 4;
         assert!(to_table(&status).contains("(7200 s ago), and FAILS: denied"), "{}", to_table(&status));
         assert_eq!(to_json(&status)["backup"]["error"], "denied");
     }

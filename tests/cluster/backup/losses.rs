@@ -119,6 +119,34 @@ async fn a_restore_skips_a_damaged_snapshot_but_never_silently_picks_an_earlier_
     assert!(!refused.is_ok && refused.text.contains("has lost the entries"), "{refused:?}");
     let latest = refused.text.split_whitespace().last().expect("it names the moments that are left");
     assert!(site.backup_in(&storage, &["restore", "--config", &path, "--to", latest]).is_ok);
+
+    remove(&top.join("progress.json"));
+    let refused = site.backup_in(&storage, &["restore", "--config", &site.write_config("unknown").1]);
+    assert!(!refused.is_ok && refused.text.contains("--to can be"), "{refused:?}");
+    site.node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pruning_keeps_the_backup_before_a_gap_if_the_one_after_it_is_damaged() {
+    let site = Site::start(|config| config.data_shards = 1).await;
+    site.fill("before", 5).await;
+    site.create();
+    let mut split = Command::new(env!("CARGO_BIN_EXE_everstep"));
+    split.args(["cluster", "shards", "2", "--address", &site.node.server().node_status().peer_address]);
+    assert!(tokio::task::block_in_place(|| split.output()).expect("it runs").status.success());
+    let is_dropped = async || site.node.server().groups.group(1).is_none();
+    testkit::until("the parent is dropped", crate::in_process::TIMEOUT, is_dropped).await;
+    site.fill("after", 5).await;
+    site.create();
+    let losses: [fn(&Path); 2] = [|top| flip(&newest_file(top)), |top| flip(&last(&top.join("2/log")))];
+    for (number, lose) in losses.into_iter().enumerate() {
+        let (storage, top) = duplicate(&site, &format!("copy-{number}"));
+        lose(&top);
+        let pruned = site.backup_in(&storage, &["prune", "--keep", "1ms"]);
+        assert!(pruned.is_ok && pruned.text.contains("is damaged"), "{pruned:?}");
+        let verified = site.backup_in(&storage, &["verify"]);
+        assert!(verified.text.contains("can be restored: "), "{verified:?}");
+    }
     site.node.shutdown().await;
 }
 
