@@ -81,8 +81,8 @@ impl StoredCluster {
 
     /// Like `read`, but takes the cluster's description from the caller instead of `cluster.json`.
     pub(super) async fn read_as(storage: &Storage, uuid: &str, description: Description) -> anyhow::Result<Self> {
-        let last_shard = description.last_shard();
-        let Description { format: _, cluster_id, data_shards: first_shards, records_gaps, splits } = description;
+        let (first_shards, last_shard) = (description.first_shards(), description.last_shard());
+        let Description { cluster_id, records_gaps, splits, .. } = description;
         // Read `progress.json` before listing, because it is written after the objects that it refers to. If it is
         // missing, only the time that idle shards have reached is unknown.
         let text = storage.read_plain(&format!("{uuid}/{PROGRESS}")).await?.unwrap_or_default();

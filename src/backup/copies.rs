@@ -204,7 +204,8 @@ impl Copies {
             self.describe(&description).await?;
             let mut known = self.known();
             known.grow(description.last_shard() as usize + 1, logs);
-            known.stored.splits = description.splits;
+            // Version 0.3.0 describes a cluster that has split shards as one that has begun with more.
+            (known.stored.first_shards, known.stored.splits) = (description.first_shards(), description.splits);
         }
         Ok(())
     }
@@ -305,7 +306,8 @@ impl Copies {
 
     pub(super) async fn describe(&self, description: &Description) -> anyhow::Result<()> {
         let format = if self.storage.keys().is_empty() { description.format } else { ENCRYPTED_FORMAT };
-        let text = serde_json::to_vec(&Description { format, ..description.clone() })?;
+        let text =
+            serde_json::to_vec(&Description { format, data_shards: description.last_shard(), ..description.clone() })?;
         self.storage.write_plain(&format!("{}/{CLUSTER}", self.source.uuid), text.into()).await
     }
 

@@ -1,7 +1,7 @@
 //! Names and contents of the objects of a backup.
 //!
 //! ```text
-//! <UUID of the cluster>/cluster.json                       its name, the number of its first data shards, and their splits
+//! <UUID of the cluster>/cluster.json                       its name, the number of its data shards, and their splits
 //! <UUID of the cluster>/progress.json                      how far the latest copy has come in each shard
 //! <UUID of the cluster>/claims/<seal number>               the promoted standby, a recovery, or that the seal was undone
 //! <UUID of the cluster>/seals/<seal number>                the cluster used this storage when it was sealed
@@ -34,6 +34,7 @@ pub(super) const SHARDS_MAX: u32 = 4096;
 pub(super) struct Description {
     pub(super) format: u32,
     pub(super) cluster_id: String,
+    /// Counts split shards too. Version 0.3.0 overwrites a description that leaves out a stored shard, whatever its `format`.
     pub(super) data_shards: u32,
     /// True if purged entries are always recorded in `gaps/`, so that any other missing entry means a lost object.
     #[serde(default)]
@@ -43,9 +44,18 @@ pub(super) struct Description {
 }
 
 impl Description {
+    /// Returns the number of data shards before any split.
+    pub(super) fn first_shards(&self) -> u32 {
+        self.children().min().map_or(self.data_shards, |first| first.saturating_sub(1))
+    }
+
     /// Returns the highest number that any shard has had.
     pub(super) fn last_shard(&self) -> u32 {
-        self.splits.iter().flat_map(|split| &split.children).map(|child| child.shard).fold(self.data_shards, u32::max)
+        self.children().max().unwrap_or(self.data_shards)
+    }
+
+    fn children(&self) -> impl Iterator<Item = u32> + '_ {
+        self.splits.iter().flat_map(|split| &split.children).map(|child| child.shard)
     }
 }
 

@@ -138,6 +138,8 @@ async fn pruning_keeps_the_backup_before_a_gap_if_the_one_after_it_is_damaged() 
     testkit::until("the parent is dropped", crate::in_process::TIMEOUT, is_dropped).await;
     site.fill("after", 5).await;
     site.create();
+    let description = fs_err::read_to_string(entries(&site.storage())[0].join("cluster.json")).expect("read");
+    assert!(description.contains("\"data_shards\":3"), "version 0.3.0 would overwrite {description}");
     let losses: [fn(&Path); 2] = [|top| flip(&newest_file(top)), |top| flip(&last(&top.join("2/log")))];
     for (number, lose) in losses.into_iter().enumerate() {
         let (storage, top) = duplicate(&site, &format!("copy-{number}"));
