@@ -16,7 +16,7 @@ use everstep_base::blocking;
 use everstep_raft::{Command, Origin, Replica, StoppedNode};
 use everstep_storage::{identity, record_cluster, LogId, LogStore, ReplicaDirectory, StorageConfig, StoreError};
 use futures::future::join_all;
-use proto::everstep::admin::v1::{AppliedHash, Survey, SurveyedReplica};
+use proto::everstep::admin::v1::{AppliedHash, GreetResponse, Survey, SurveyedReplica};
 use proto::Message;
 use statemachine::{op, tables, Format};
 use tokio::time::sleep;
@@ -131,6 +131,8 @@ impl Recovery {
     pub fn plan(&self, mut surveys: Vec<Survey>) -> Result<RecoveryPlan, BootstrapError> {
         let (refuse, node) = (|why: String| Err(BootstrapError::Refused(why)), self.survey.node_id);
         let recorded = identity::recorded_cluster(&self.data_dir)?.and_then(|text| Origin::parse(&text).uuid);
+        let Survey { nonce, time, .. } = self.survey;
+        let is_own = |survey: &Survey| Survey { nonce, time, ..survey.clone() } == self.survey;
         if surveys.is_empty() {
             let mut own = self.survey.clone();
             own.replicas.extend(self.damaged.iter().map(|(replica, _)| replica.clone()));
@@ -142,7 +144,7 @@ impl Recovery {
             ));
         } else if surveys.iter().all(|survey| survey.uuid != self.survey.uuid) {
             return refuse(format!("node {node} was recovered since these surveys, or they are of another cluster"));
-        } else if surveys.iter().all(|survey| Survey { nonce: self.survey.nonce, ..survey.clone() } != self.survey) {
+        } else if !surveys.iter().any(is_own) {
             return refuse(format!(
                 "the survey of node {node} is missing, or the node has run since: make it again, and repeat this \
                  command on every node"
@@ -217,28 +219,7 @@ pub(super) async fn finish(server: &Server, addresses: &[String]) -> Result<(), 
         })?;
     }
     server.directory.peers.identity().set_origin(origin_of(&plan));
-    for round in 0_u64.. {
-        let answers = join_all(addresses.iter().map(|address| handshake::ask(address, server))).await;
-        let agrees = |node: &u64| {
-            answers
-                .iter()
-                .flatten()
-                .any(|its| its.node_id == *node && Origin::parse(&its.origin).uuid.as_ref() == Some(&plan.uuid))
-        };
-        let missing = Vec::from_iter(plan.survivors.iter().filter(|node| **node != this_node && !agrees(node)));
-        if missing.is_empty() {
-            break;
-        }
-        if round.is_multiple_of(ROUNDS_PER_WARNING) {
-            tracing::warn!(
-                ?missing,
-                uuid = plan.uuid,
-                "the recovery waits for other survivors; each must run, be named in `join`, and have been given \
-                 the same surveys"
-            );
-        }
-        sleep(RETRY_DELAY).await;
-    }
+    wait_for_agreement(server, &plan, addresses).await?;
     tracing::warn!(uuid = plan.uuid, "all survivors agree: the recovery begins, and can no longer be canceled");
     blocking::in_place(|| record_cluster(server.data_dir(), &origin_of(&plan).to_string()))?;
     blocking::in_place(|| forget_old_cluster(server.data_dir()))?;
@@ -256,6 +237,41 @@ pub(super) async fn finish(server: &Server, addresses: &[String]) -> Result<(), 
     // With a store of the system shard, even an empty one, the node knows that it is a member.
     blocking::in_place(|| server.groups.directory(SYSTEM_SHARD).create())?;
     Ok(server.write_note(identity::Note::Recovery, String::new()).await?)
+}
+
+/// Returns once all other survivors have the same plan. Fails if one has seen this node carry it out, because this disk is then an
+/// older image, and the node would lead its shards alone for a second time.
+async fn wait_for_agreement(server: &Server, plan: &RecoveryPlan, addresses: &[String]) -> Result<(), BootstrapError> {
+    let this_node = server.directory.this_node();
+    let remembered = plan.time_of_survey(this_node).max(server.uptimes.own().written);
+    for round in 0_u64.. {
+        let answers =
+            join_all(addresses.iter().map(|address| handshake::ask(address, server))).await.into_iter().flatten();
+        let agreed = Vec::from_iter(answers.filter(|its| Origin::parse(&its.origin).uuid.as_ref() == Some(&plan.uuid)));
+        let seen = |its: &GreetResponse| its.uptime.as_ref()?.seen.get(&this_node).copied();
+        if let Some(witness) = agreed.iter().find(|its| seen(its) > Some(remembered)) {
+            return Err(BootstrapError::Refused(format!(
+                "node {} has seen this node run since its survey, so this data directory is an older image: put back the \
+                 newest one. See docs/disaster-recovery.md#if-a-survivor-fails",
+                witness.node_id
+            )));
+        }
+        let is_missing = |node: &&u64| **node != this_node && agreed.iter().all(|its| its.node_id != **node);
+        let missing = Vec::from_iter(plan.survivors.iter().filter(is_missing));
+        if missing.is_empty() {
+            break;
+        }
+        if round.is_multiple_of(ROUNDS_PER_WARNING) {
+            tracing::warn!(
+                ?missing,
+                uuid = plan.uuid,
+                "the recovery waits for other survivors; each must run, be named in `join`, and have been given \
+                 the same surveys"
+            );
+        }
+        sleep(RETRY_DELAY).await;
+    }
+    Ok(())
 }
 
 /// Fails unless this node's replica of a shard is whole, and has the entry `last`.
@@ -332,6 +348,7 @@ fn describe(stopped: &StoppedNode, system: &Replica, cluster_id: &str) -> Result
         first_shards: cluster.data_shards,
         seal_number: tables::shard_row(&rows)?.access.seal_number,
         nonce: rand::random(),
+        time: crate::now(),
         ..Survey::default()
     }))
 }

@@ -64,6 +64,10 @@ impl RecoveryPlan {
         Ok(Self { kept, survivors, lost, seal_number: newest.seal_number, uuid, splits, surveys })
     }
 
+    pub(super) fn time_of_survey(&self, node: u64) -> i64 {
+        self.surveys.iter().find(|survey| survey.node_id == node).map_or(0, |survey| survey.time)
+    }
+
     pub(super) fn encode(&self) -> String {
         Vec::from_iter(self.surveys.iter().map(|survey| hex::encode(survey.encode_to_vec()))).join(" ")
     }
@@ -107,8 +111,8 @@ fn choose(surveys: &[Survey]) -> Result<(Vec<Split>, BTreeMap<u32, Kept>), Strin
         };
         let older = replicas().find(|(_, replica)| splits.values().any(|split| is_parent(split, replica.shard)));
         let older = older.map(|(node, replica)| {
-            format!(". Node {node} has shard {} from before its split: to go on from there, leave out the surveys of the nodes that \
-                     have its children. That loses all writes to the children", replica.shard)
+            format!(". Node {node} has shard {} from before its split: to go on from there, move its children's directories, \
+                     `state/N`, aside on all survivors, and make new surveys. That loses all writes to the children", replica.shard)
         });
         return Err(format!(
             "there is no replica of the shards {}, nor of any split from them: add the surveys of other \

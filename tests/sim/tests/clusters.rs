@@ -97,6 +97,11 @@ fn a_recovery_keeps_no_damaged_replica() {
 }
 
 #[test]
+fn a_survivor_carries_out_its_plan_only_once() {
+    passes(&["1000487"], "faults");
+}
+
+#[test]
 fn the_last_pod_starts_beside_removed_ones() {
     passes(&["86"], "removals");
 }

@@ -143,6 +143,25 @@ pub async fn kept_replica_changes() {
     grow_again(site).await;
 }
 
+/// A survivor that has carried out the plan returns to its image from before that.
+pub async fn plan_is_repeated() {
+    let site = two_survivors(Fault::Killed).await;
+    let chosen = plan_of_all(&site).kept[&1].node;
+    recover_all(&site);
+    machines::copy(&machines::data_dir(chosen), &image_of(chosen));
+    site.start_all().await;
+    let start = async || load::start_order(client(chosen), "once", "nobody").await.map_err(|error| error.to_string());
+    eventually(60, "progress", start).await;
+    seconds(10).await;
+    faults::inject([1, 2].map(Fault::PoweredOff)).await;
+    faults::heal();
+    machines::copy(&image_of(chosen), &machines::data_dir(chosen));
+    site.start_all().await;
+    seconds(5).await;
+    let exit = machines::exit_of(chosen).unwrap_or_default();
+    require(exit.contains("since its survey"), "safety", || format!("n{chosen} has recovered again: {exit}"));
+}
+
 pub async fn recovered_from_several_nodes(are_pods: bool) {
     let mut site = Site::new(1..=pick(&[5, 6]), None);
     if are_pods {
