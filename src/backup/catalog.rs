@@ -14,7 +14,6 @@ use statemachine::state::Split;
 
 use super::objects::{
     file_path, Description, Missing, Progress, ShardObjects, SnapshotName, CLUSTER, ENCRYPTED_FORMAT, PROGRESS,
-    SHARDS_MAX,
 };
 use super::ranges::TimeRange;
 use super::Storage;
@@ -33,12 +32,15 @@ pub struct StoredCluster {
     /// The number of data shards before any split.
     pub(super) first_shards: u32,
     pub(super) splits: Vec<Split>,
+    /// `progress.json` has shards that `cluster.json` does not know.
+    pub(super) lacks_splits: bool,
 }
 
 /// A missing or damaged part of a backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Problem {
     NoDescription,
+    OldDescription,
     NoProgress,
     NoSnapshot { shard: usize },
     LostFile { shard: usize, snapshot: SnapshotName, path: String },
@@ -50,6 +52,7 @@ impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NoDescription => write!(f, "{CLUSTER} is missing or damaged"),
+            Self::OldDescription => write!(f, "{CLUSTER} is from before a split, and hides all later changes"),
             Self::NoProgress => write!(f, "{PROGRESS} is missing or damaged, so later changes may be lost unnoticed"),
             Self::NoSnapshot { shard } => write!(f, "shard {shard} has no snapshot"),
             Self::LostFile { shard, snapshot, path } => {
@@ -66,14 +69,15 @@ impl fmt::Display for Problem {
 impl StoredCluster {
     /// Lists the objects of a cluster, and reads its manifests.
     pub(super) async fn read(storage: &Storage, uuid: &str) -> anyhow::Result<Self> {
+        let progress = read_progress(storage, uuid).await?;
         let text = storage.read_plain(&format!("{uuid}/{CLUSTER}")).await?.unwrap_or_default();
         let description = serde_json::from_slice::<Description>(&text).ok();
-        if let Some(description) = description.filter(|description| description.last_shard() <= SHARDS_MAX) {
+        if let Some(description) = description.filter(Description::is_consistent) {
             check_format(storage, uuid, &description)?;
             // `cluster.json` has no checksum, and a shard count that is too low would make a restore skip shards. So
             // trust the count only if no further shard has snapshots.
-            if storage.list(&format!("{uuid}/{}/snapshots", description.last_shard() + 1)).await?.is_empty() {
-                return Self::read_as(storage, uuid, description).await;
+            if storage.list(&format!("{uuid}/{}/snapshots", description.data_shards + 1)).await?.is_empty() {
+                return Self::list(storage, uuid, description, &progress).await;
             }
         }
         Ok(Self { uuid: uuid.into(), ..Self::default() })
@@ -81,18 +85,24 @@ impl StoredCluster {
 
     /// Like `read`, but takes the cluster's description from the caller instead of `cluster.json`.
     pub(super) async fn read_as(storage: &Storage, uuid: &str, description: Description) -> anyhow::Result<Self> {
-        let (first_shards, last_shard) = (description.first_shards(), description.last_shard());
-        let Description { cluster_id, records_gaps, splits, .. } = description;
-        // Read `progress.json` before listing, because it is written after the objects that it refers to. If it is
-        // missing, only the time that idle shards have reached is unknown.
-        let text = storage.read_plain(&format!("{uuid}/{PROGRESS}")).await?.unwrap_or_default();
-        let progress = Progress::decode(&text);
+        Self::list(storage, uuid, description, &read_progress(storage, uuid).await?).await
+    }
+
+    async fn list(
+        storage: &Storage,
+        uuid: &str,
+        description: Description,
+        progress: &[Progress],
+    ) -> anyhow::Result<Self> {
+        let first_shards = description.first_shards();
+        let Description { cluster_id, data_shards, records_gaps, splits, .. } = description;
         let mut shards = Vec::new();
-        for shard in 0..=last_shard as usize {
+        for shard in 0..=data_shards as usize {
             let objects = list_shard(storage, &format!("{uuid}/{shard}")).await?;
             shards.push(ShardObjects { progress: progress.get(shard).copied(), ..objects });
         }
-        Ok(Self { uuid: uuid.into(), cluster_id, shards, records_gaps, first_shards, splits })
+        let lacks_splits = progress.len() > shards.len();
+        Ok(Self { uuid: uuid.into(), cluster_id, shards, records_gaps, first_shards, splits, lacks_splits })
     }
 
     /// Returns the path of a shard's folder in the backup storage.
@@ -135,6 +145,7 @@ impl StoredCluster {
     /// Returns the losses that object names, sizes and manifests reveal, without reading files or log segments.
     pub fn problems(&self) -> Vec<Problem> {
         let mut problems = if self.shards.is_empty() { vec![Problem::NoDescription] } else { Vec::new() };
+        problems.extend(self.lacks_splits.then_some(Problem::OldDescription));
         if self.records_gaps && self.shards_at(i64::MIN).into_iter().any(|shard| self.shards[shard].progress.is_none())
         {
             problems.push(Problem::NoProgress);
@@ -181,6 +192,11 @@ fn check_format(storage: &Storage, uuid: &str, description: &Description) -> any
         (true, false) | (false, true) => return Ok(()),
     };
     bail!(KeyError(format!("{storage}/{uuid}/{CLUSTER} says that the backup of `{cluster_id}` {why}")))
+}
+
+/// Must come before other reads, because `progress.json` is written after the objects that it refers to.
+async fn read_progress(storage: &Storage, uuid: &str) -> anyhow::Result<Vec<Progress>> {
+    Ok(Progress::decode(&storage.read_plain(&format!("{uuid}/{PROGRESS}")).await?.unwrap_or_default()))
 }
 
 async fn list_shard(storage: &Storage, folder: &str) -> anyhow::Result<ShardObjects> {

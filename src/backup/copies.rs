@@ -111,7 +111,7 @@ impl Copies {
     /// `bytes_per_second`.
     pub async fn open(storage: &Arc<Storage>, source: &Source, bytes_per_second: u64) -> anyhow::Result<Self> {
         let source = source.cluster().await?;
-        let shards = source.description().last_shard() as usize + 1;
+        let shards = source.description().data_shards as usize + 1;
         let stored = StoredCluster { shards: vec![ShardObjects::default(); shards], ..StoredCluster::default() };
         let copies = Self {
             storage: storage.clone(),
@@ -203,7 +203,7 @@ impl Copies {
         if description.splits != stored {
             self.describe(&description).await?;
             let mut known = self.known();
-            known.grow(description.last_shard() as usize + 1, logs);
+            known.grow(description.data_shards as usize + 1, logs);
             // Version 0.3.0 describes a cluster that has split shards as one that has begun with more.
             (known.stored.first_shards, known.stored.splits) = (description.first_shards(), description.splits);
         }
@@ -305,9 +305,11 @@ impl Copies {
     }
 
     pub(super) async fn describe(&self, description: &Description) -> anyhow::Result<()> {
-        let format = if self.storage.keys().is_empty() { description.format } else { ENCRYPTED_FORMAT };
-        let text =
-            serde_json::to_vec(&Description { format, data_shards: description.last_shard(), ..description.clone() })?;
+        let mut description = description.clone();
+        if !self.storage.keys().is_empty() {
+            description.format = ENCRYPTED_FORMAT;
+        }
+        let text = serde_json::to_vec(&description)?;
         self.storage.write_plain(&format!("{}/{CLUSTER}", self.source.uuid), text.into()).await
     }
 

@@ -79,8 +79,8 @@ mod tests {
         let [keyed, keyless] = [keys, Keys::default()].map(|keys| open(&location, keys).expect("it exists"));
         let claims = Claims { storage: &keyless, primary: &uuid };
         let is_refused = async |storage, format| {
-            let description =
-                Description { format, cluster_id: "a".into(), data_shards: 1, records_gaps: true, splits: Vec::new() };
+            let mut description = Description::new("a".into(), 1, Vec::new());
+            description.format = format;
             let text = serde_json::to_vec(&description).expect("it is JSON");
             keyless.raw().write(&format!("{uuid}/{CLUSTER}"), text.into()).await.expect("it is writable");
             stored_clusters(storage, None).await.is_err_and(|error| error.is::<KeyError>())

@@ -17,25 +17,30 @@ use std::collections::BTreeMap;
 use proto::everstep::peer::v1::{SnapshotFile, SnapshotManifest};
 use proto::Message;
 use serde::{Deserialize, Serialize};
+use statemachine::split::layout;
 use statemachine::state::Split;
 
 pub(super) const CLUSTER: &str = "cluster.json";
 pub(super) const PROGRESS: &str = "progress.json";
 /// Version of the backup format. A binary refuses the versions that it does not know. A plain backup has version 1
 /// until its cluster splits a shard.
-pub(super) const FORMAT: u32 = 2;
+const FORMAT: u32 = 2;
 /// Version of every encrypted backup. A binary without encryption refuses it, instead of deleting its objects as damaged.
 pub(super) const ENCRYPTED_FORMAT: u32 = 3;
 /// Largest data shard count that is accepted in `cluster.json`.
-pub(super) const SHARDS_MAX: u32 = 4096;
+const SHARDS_MAX: u32 = 4096;
 
 /// Contents of `cluster.json`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct Description {
     pub(super) format: u32,
     pub(super) cluster_id: String,
-    /// Counts split shards too. Version 0.3.0 overwrites a description that leaves out a stored shard, whatever its `format`.
+    /// The highest number that any shard has had. Version 0.3.0 overwrites a description that leaves out a stored shard,
+    /// whatever its `format`.
     pub(super) data_shards: u32,
+    /// The number of data shards before any split, if there was one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    first_shards: Option<u32>,
     /// True if purged entries are always recorded in `gaps/`, so that any other missing entry means a lost object.
     #[serde(default)]
     pub(super) records_gaps: bool,
@@ -44,18 +49,29 @@ pub(super) struct Description {
 }
 
 impl Description {
-    /// Returns the number of data shards before any split.
+    pub(super) fn new(cluster_id: String, first_shards: u32, splits: Vec<Split>) -> Self {
+        let children = splits.iter().flat_map(|split| &split.children).map(|child| child.shard);
+        Self {
+            format: if splits.is_empty() { 1 } else { FORMAT },
+            cluster_id,
+            data_shards: children.fold(first_shards, u32::max),
+            first_shards: (!splits.is_empty()).then_some(first_shards),
+            records_gaps: true,
+            splits,
+        }
+    }
+
     pub(super) fn first_shards(&self) -> u32 {
-        self.children().min().map_or(self.data_shards, |first| first.saturating_sub(1))
+        self.first_shards.unwrap_or(self.data_shards)
     }
 
-    /// Returns the highest number that any shard has had.
-    pub(super) fn last_shard(&self) -> u32 {
-        self.children().max().unwrap_or(self.data_shards)
-    }
-
-    fn children(&self) -> impl Iterator<Item = u32> + '_ {
-        self.splits.iter().flat_map(|split| &split.children).map(|child| child.shard)
+    /// Returns whether the numbers, which have no checksum, fit the splits.
+    pub(super) fn is_consistent(&self) -> bool {
+        let (first, splits) = (self.first_shards(), &self.splits);
+        let children = splits.iter().map(|split| split.children.len()).sum::<usize>();
+        self.data_shards <= SHARDS_MAX
+            && self.data_shards == Self::new(String::new(), first, splits.clone()).data_shards
+            && layout::ranges(first, splits).len() + splits.len() == first as usize + children
     }
 }
 
@@ -253,6 +269,17 @@ impl ShardObjects {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_description_keeps_its_first_shards_although_a_recovery_has_undone_a_split() {
+        let splits = Vec::from_iter(layout::splits_towards(layout::ranges(2, []), 4).skip(1));
+        let text = serde_json::to_string(&Description::new("a".into(), 2, splits)).expect("JSON");
+        let read = |text: &str| serde_json::from_str::<Description>(text).expect("a description");
+        assert!(read(&text).is_consistent() && (read(&text).first_shards(), read(&text).data_shards) == (2, 6));
+        for (old, new) in [("s\":2", "s\":1"), ("s\":2", "s\":3"), ("s\":6", "s\":5"), ("first_", "wrong_")] {
+            assert!(!read(&text.replace(old, new)).is_consistent(), "{new}");
+        }
+    }
 
     #[test]
     fn a_corrupt_progress_file_is_ignored() {

@@ -50,7 +50,8 @@ impl Copies {
             }
         }
         if !is_described {
-            self.describe(&Description { splits: stored.splits, ..self.source.description() }).await?;
+            let source = self.source.description();
+            self.describe(&Description::new(source.cluster_id.clone(), source.first_shards(), stored.splits)).await?;
             self.known().stored.records_gaps = true;
         }
         Ok(())

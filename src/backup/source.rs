@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
-use super::objects::{Description, FORMAT};
+use super::objects::Description;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -110,13 +110,7 @@ impl SourceCluster {
     /// Returns the contents of `cluster.json` as this version writes it.
     pub(super) fn description(&self) -> Description {
         let status = &self.seen().status;
-        Description {
-            format: if status.splits.is_empty() { 1 } else { FORMAT },
-            cluster_id: status.cluster_id.clone(),
-            data_shards: splits::first_shards(status),
-            records_gaps: true,
-            splits: status.splits.clone(),
-        }
+        Description::new(status.cluster_id.clone(), splits::first_shards(status), status.splits.clone())
     }
 
     /// Returns whether the cluster still has a shard that it has split.

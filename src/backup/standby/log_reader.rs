@@ -229,7 +229,7 @@ mod tests {
         let storage = Storage::open(&folder.path().to_string_lossy())?;
         let children = [2, 3].map(|shard| SlotRange { shard, ..Default::default() }).into();
         let splits = vec![Split { parent: 1, children, time: 20, last_message: 0 }];
-        let description = Description { format: 2, cluster_id: "c".into(), data_shards: 1, records_gaps: true, splits };
+        let description = Description::new("c".into(), 1, splits);
         storage.write(&format!("p/{CLUSTER}"), serde_json::to_vec(&description)?.into()).await?;
         let recorded = [Progress { last: FIRST_INDEX, until: 10, has_ended: false }; 2];
         for (shard, time, expected) in [(0, 50, 10), (2, 40, 10), (1, 20, 20), (3, 30, 30)] {

@@ -127,10 +127,12 @@ async fn a_restore_skips_a_damaged_snapshot_but_never_silently_picks_an_earlier_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn pruning_keeps_the_backup_before_a_gap_if_the_one_after_it_is_damaged() {
+async fn damage_after_a_split_is_reported_and_keeps_the_earlier_backup_from_being_pruned() {
     let site = Site::start(|config| config.data_shards = 1).await;
     site.fill("before", 5).await;
     site.create();
+    let description = || fs_err::read_to_string(entries(&site.storage())[0].join("cluster.json")).expect("read");
+    let before = description();
     let mut split = Command::new(env!("CARGO_BIN_EXE_everstep"));
     split.args(["cluster", "shards", "2", "--address", &site.node.server().node_status().peer_address]);
     assert!(tokio::task::block_in_place(|| split.output()).expect("it runs").status.success());
@@ -138,8 +140,17 @@ async fn pruning_keeps_the_backup_before_a_gap_if_the_one_after_it_is_damaged() 
     testkit::until("the parent is dropped", crate::in_process::TIMEOUT, is_dropped).await;
     site.fill("after", 5).await;
     site.create();
-    let description = fs_err::read_to_string(entries(&site.storage())[0].join("cluster.json")).expect("read");
-    assert!(description.contains("\"data_shards\":3"), "version 0.3.0 would overwrite {description}");
+    assert!(description().contains("\"data_shards\":3"), "version 0.3.0 would overwrite {}", description());
+
+    // New shards have no snapshots at first.
+    let (storage, top) = duplicate(&site, "old-description");
+    remove(&top.join("2/snapshots"));
+    fs_err::write(top.join("cluster.json"), before).expect("written");
+    for command in [&["verify"][..], &["restore", "--config", &site.write_config("restored").1]] {
+        let refused = site.backup_in(&storage, command);
+        assert!(!refused.is_ok && refused.text.contains("is from before a split"), "{refused:?}");
+    }
+
     let losses: [fn(&Path); 2] = [|top| flip(&newest_file(top)), |top| flip(&last(&top.join("2/log")))];
     for (number, lose) in losses.into_iter().enumerate() {
         let (storage, top) = duplicate(&site, &format!("copy-{number}"));

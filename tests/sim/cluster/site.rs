@@ -49,9 +49,13 @@ impl Site {
         self
     }
 
-    pub fn with_one_shard(mut self) -> Self {
+    pub fn with_one_shard(self) -> Self {
+        self.with_shards(1)
+    }
+
+    pub fn with_shards(mut self, count: u32) -> Self {
         let drawn = self.config(self.nodes[0]).data_shards;
-        self.settings = self.settings.replace(&format!("data_shards = {drawn}"), "data_shards = 1");
+        self.settings = self.settings.replace(&format!("data_shards = {drawn}"), &format!("data_shards = {count}"));
         self
     }
 

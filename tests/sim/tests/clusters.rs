@@ -97,6 +97,11 @@ fn a_recovery_keeps_no_damaged_replica() {
 }
 
 #[test]
+fn a_cluster_is_backed_up_after_a_recovery_has_undone_one_of_its_splits() {
+    passes(&["1000197"], "faults");
+}
+
+#[test]
 fn a_survivor_carries_out_its_plan_only_once() {
     passes(&["1000487"], "faults");
 }

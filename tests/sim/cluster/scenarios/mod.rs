@@ -146,6 +146,7 @@ async fn of_growth(seed: u64) {
         7 if seed % 1000 == 287 => recoveries::survivor_is_damaged("log").await,
         7 if seed % 1000 == 387 => recoveries::kept_replica_changes().await,
         7 if seed % 1000 == 487 => recoveries::plan_is_repeated().await,
+        7 if seed % 1000 == 197 => recoveries::recovery_leaves_unused_numbers().await,
         7 if seed % 100 == 87 => recoveries::survivors_move().await,
         7 if seed % 100 == 97 => recoveries::recovery_undoes_a_split().await,
         7 => recoveries::recovered_from_several_nodes(seed % 20 == 7).await,

@@ -11,6 +11,7 @@ use proto::temporal::api::workflowservice::v1::StartWorkflowExecutionRequest;
 
 use super::failover;
 use super::growth::{add_nodes, ask_for_shards, begin_splits, come_to_rest};
+use super::mishaps::backup_catches_up;
 use crate::checks;
 use crate::faults::{self, Fault};
 use crate::load::{self, Load};
@@ -212,10 +213,7 @@ pub async fn recovery_undoes_a_split() {
     faults::heal();
     machines::copy(&image, &machines::data_dir(old));
     let other = site.nodes.iter().copied().find(|node| *node != old).expect("there are five");
-    for shard in [2, 3] {
-        let directory = ReplicaDirectory::new(&machines::data_dir(other).join("state"), shard);
-        directory.begin_drop().and_then(|()| directory.finish_drop()).expect("it is written");
-    }
+    drop_replicas(other, [2, 3]);
     site.nodes = vec![old, other];
     site.forget_founders();
     recover_all(&site);
@@ -228,6 +226,46 @@ pub async fn recovery_undoes_a_split() {
     add_nodes(&mut site, 1).await;
     ask_for_shards(&site, 2).await;
     come_to_rest(&site).await;
+}
+
+/// A recovery undoes the first of two splits, so that some shard numbers are never used. The cluster is then split, and restored.
+pub async fn recovery_leaves_unused_numbers() {
+    let site = Site::new(1..=3, None).with_shards(2);
+    come_to_rest(&site).await;
+    machines::copy_at_rest(&machines::data_dir(1), &image_of(1));
+    ask_for_shards(&site, 4).await;
+    come_to_rest(&site).await;
+    faults::inject([1, 2, 3].map(Fault::PoweredOff)).await;
+    faults::heal();
+    machines::copy(&image_of(1), &machines::data_dir(1));
+    drop_replicas(2, [3, 4]);
+    let mut site = Site::new(1..=2, Some(1));
+    site.forget_founders();
+    let kept = Vec::from_iter(plan_of_all(&site).kept.into_keys());
+    require(kept == [0, 1, 5, 6], "truth", || format!("the plan keeps {kept:?}"));
+    recover_all(&site);
+    site.start_all().await;
+    let load = Load::start(&site.nodes, 500);
+    add_nodes(&mut site, 1).await;
+    come_to_rest(&site).await;
+    backup_catches_up().await;
+    ask_for_shards(&site, 4).await;
+    come_to_rest(&site).await;
+    let until = world::now();
+    seconds(2).await;
+    backup_catches_up().await;
+    faults::inject(site.nodes.iter().map(|&node| Fault::Killed(node))).await;
+    let restored = Site::new(101..=101, None);
+    failover::restore_with(&restored, Default::default()).await;
+    load.use_nodes(&restored.nodes);
+    checks::nothing_is_lost(&restored, &load, until).await;
+}
+
+fn drop_replicas(node: u64, shards: [u32; 2]) {
+    for shard in shards {
+        let directory = ReplicaDirectory::new(&machines::data_dir(node).join("state"), shard);
+        directory.begin_drop().and_then(|()| directory.finish_drop()).expect("it is written");
+    }
 }
 
 /// Gives a stopped node a tombstone and an empty replica of the next shards, as a split does whose children are lost.
