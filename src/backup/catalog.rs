@@ -152,7 +152,10 @@ impl StoredCluster {
         }
         let live = self.live_shards();
         for (shard, objects) in self.shards.iter().enumerate() {
-            if objects.snapshots.is_empty() && live.contains(&shard) && self.inherited(shard).is_none() {
+            // A split is recorded before anything of its children is copied.
+            let needs_snapshot =
+                live.contains(&shard) && (objects.progress.is_some() || self.origin_of(shard).is_none());
+            if needs_snapshot && objects.snapshots.is_empty() && self.inherited(shard).is_none() {
                 problems.push(Problem::NoSnapshot { shard });
             }
             for (&snapshot, manifest) in &objects.snapshots {
@@ -288,6 +291,7 @@ fn names(clusters: &[StoredCluster]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use statemachine::split::layout;
     use statemachine::time::MILLISECOND as MS;
 
     use super::*;
@@ -315,5 +319,17 @@ mod tests {
     fn a_cluster_without_a_description_has_no_times() {
         let cluster = StoredCluster::default();
         assert_eq!((cluster.ranges(), cluster.problems()), (vec![], vec![Problem::NoDescription]));
+    }
+
+    #[test]
+    fn the_children_of_a_split_need_a_snapshot_only_once_they_were_copied() {
+        let splits =
+            layout::splits_towards(layout::ranges(1, []), 2).map(|split| Split { time: 900, ..split }).collect();
+        let (copied, empty) = (ShardObjects::example(&[(10, 100)], &[(11, 20, 150)]), ShardObjects::default());
+        let shards = vec![copied.clone(), copied, empty.clone(), empty];
+        let mut cluster = StoredCluster { shards, splits, first_shards: 1, ..StoredCluster::default() };
+        assert_eq!(cluster.problems(), []);
+        cluster.shards[3].progress = Some(Progress::default());
+        assert_eq!(cluster.problems(), [Problem::NoSnapshot { shard: 3 }]);
     }
 }
