@@ -13,7 +13,7 @@ use parking_lot::{Mutex, MutexGuard};
 use proto::everstep::admin::v1::admin_client::AdminClient;
 use proto::everstep::admin::v1::{ClusterStatusRequest, ClusterStatusResponse, GreetRequest, NodeStatus, ShardStatus};
 use proto::everstep::backup::v1::source_client::SourceClient;
-use statemachine::Format;
+use statemachine::Rule;
 use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
@@ -213,7 +213,7 @@ fn nodes_to_copy(status: &ShardStatus) -> Vec<u64> {
 
 /// Returns false for a version before 0.4.0, which may hash and copy a damaged file.
 pub fn checks_snapshots(node: &NodeStatus) -> bool {
-    node.format >= Format::V4.number()
+    node.format >= Rule::CheckedSnapshots.since().number()
 }
 
 /// Waits for a node's next message, for at most `SILENCE_MAX`.

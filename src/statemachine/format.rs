@@ -210,6 +210,8 @@ rules! {
     SlotRanges since V3;
     /// A primary tells its standbys of its lease, because it can no longer be rolled back to a version that has none.
     LeaseIsAnnounced since V4;
+    /// A node checks its files for damage before they enter a snapshot. It does so as soon as it knows this format.
+    CheckedSnapshots since V4;
 
     // Large workflow tasks
     /// A workflow task's activities start after its last command, and only if they and their run are still open.
