@@ -4,6 +4,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use everstep_cluster::{Recovery, RecoveryPlan};
+use everstep_storage::identity::Note;
 use everstep_storage::{LogStore, ReplicaDirectory, Resources, FIRST_ENTRY};
 use proto::everstep::admin::v1::Survey;
 use proto::temporal::api::common::v1::{Payload, Payloads};
@@ -137,7 +138,10 @@ pub async fn kept_replica_changes() {
         site.start(chosen).await;
         seconds(3).await;
         let exit = world::with(|world| world.machine(chosen).exit.take()).unwrap_or_default();
-        let has_begun = fs_err::read(machines::data_dir(3 - chosen).join("recovery")).expect("it stays").is_empty();
+        let has_begun = Note::Recovery
+            .read(&machines::data_dir(3 - chosen))
+            .expect("it is read")
+            .is_none_or(|plan| plan.is_empty());
         require(exit.contains("cannot keep") && !has_begun, "safety", || format!("n{chosen} has agreed: {exit}"));
         machines::copy(&planned, &directory);
     }
