@@ -59,6 +59,7 @@ pub enum Safeguard {
     Tombstones,
     SingleFounding,
     DispatchedPlaces,
+    OnlyVoterAsks,
 }
 
 pub fn install(simulator: &'static dyn Simulator) {

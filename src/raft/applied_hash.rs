@@ -76,6 +76,10 @@ pub fn id(entry: &AppliedHash) -> LogId {
     LogId { term: entry.term, leader: entry.leader, index: entry.index }
 }
 
+pub fn without_hash(LogId { term, leader, index }: LogId) -> AppliedHash {
+    AppliedHash { term, leader, index, ..Default::default() }
+}
+
 pub fn decode(stored: Option<&Bytes>) -> Vec<AppliedHash> {
     stored.and_then(|bytes| AppliedHashes::decode(bytes.clone()).ok()).unwrap_or_default().entries
 }
@@ -117,11 +121,10 @@ pub(super) fn advance(
     stored: &Meta,
     entries: impl IntoIterator<Item = (LogId, u64, Option<Bytes>)>,
 ) -> Meta {
-    let unknown = |LogId { term, leader, index }| AppliedHash { term, leader, index, ..Default::default() };
     let (mut recent, mut ends) = (decode(stored.hashes.as_ref()), Vec::new());
     // An earlier version applies entries without updating the hashes.
     if recent.first().map(id) != last {
-        recent = Vec::from_iter(last.map(unknown));
+        recent = Vec::from_iter(last.map(without_hash));
     }
     for (id, writes, proposal) in entries {
         let before = recent.first().copied();
@@ -129,7 +132,7 @@ pub(super) fn advance(
         let (hash, first) = in_term.map_or((Some(0), Some(0)), |before| (before.hash, before.first_proposal));
         let hash = hash.map(|hash| (hash.rotate_left(29) ^ writes).wrapping_mul(MULTIPLIER));
         let first_proposal = proposal.filter(|_| first == Some(0)).map(stamp).or(first);
-        let now = AppliedHash { hash, first_proposal, ..unknown(id) };
+        let now = AppliedHash { hash, first_proposal, ..without_hash(id) };
         if in_term.is_none() {
             ends.extend(before.into_iter().chain([now]));
         } else if first_proposal != first {

@@ -16,6 +16,8 @@ use crate::storage::{
     Vote, FIRST_ENTRY,
 };
 
+const LOG_READ_BYTES: usize = 4 << 20;
+
 /// The stores of a node that is not running. They stay locked, so that the node cannot start meanwhile.
 pub struct StoppedNode {
     pub(super) node: u64,
@@ -125,12 +127,16 @@ impl super::Groups {
         let (log, mut next) = (self.log_store().shard(shard)?, progress.applied.map_or(0, |id| id.index + 1));
         let stored = progress.meta.membership.as_deref().map(codec::stored_membership_from_bytes).transpose()?;
         let mut membership = stored.unwrap_or_default().membership().clone();
-        while let Some(entry) = log.read(next, next + 1, usize::MAX)?.pop() {
-            next += 1;
-            match codec::entry_from_store(entry)?.payload {
-                EntryPayload::Membership(later) => membership = later,
-                EntryPayload::Normal(command) => visit(command.proposal.clone()),
-                EntryPayload::Blank => {}
+        loop {
+            let entries = log.read(next, u64::MAX, LOG_READ_BYTES)?;
+            let Some(last) = entries.last() else { break };
+            next = last.id.index + 1;
+            for entry in entries {
+                match codec::entry_from_store(entry)?.payload {
+                    EntryPayload::Membership(later) => membership = later,
+                    EntryPayload::Normal(command) => visit(command.proposal.clone()),
+                    EntryPayload::Blank => {}
+                }
             }
         }
         Ok(membership.voter_ids().eq([self.identity().node])

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use everstep_base::blocking;
 use everstep_raft::Origin;
 use proto::everstep::admin::v1 as admin;
 use statemachine::op::op::Kind;
@@ -58,12 +59,15 @@ impl AdminService {
             let last = membership::last_hashes(&self.server, split.parent);
             hashes.insert(split.parent, last.map_err(|error| Status::unavailable(error.to_string()))?);
         }
-        let members = if asked.is_empty() { Vec::new() } else { self.server.directory.peers.nodes() };
+        let committed = blocking::in_place(|| membership::committed(&self.server, &request.committed_of));
+        let is_plain = asked.is_empty() && request.committed_of.is_empty();
+        let members = if is_plain { Vec::new() } else { self.server.directory.peers.nodes() };
         let state =
             if is_lost { membership::state_name(state::MemberState::Removed) } else { membership::name(member) };
         Ok(admin::GreetResponse {
             peer_addresses: members.into_iter().map(|member| member.peer_address).collect(),
             hashes: hashes.into_iter().map(|(shard, entries)| (shard, admin::AppliedHashes { entries })).collect(),
+            committed: committed.map_err(|error| Status::unavailable(error.to_string()))?,
             splits,
             opening: cluster.is_none() && self.server.is_opening(),
             cluster_id: cluster.map(|cluster| cluster.cluster_id.clone()).unwrap_or_default(),

@@ -13,7 +13,7 @@ use proto::everstep::admin::v1::{NodeStatus, Uptime};
 use statemachine::state::MemberState;
 
 use super::{only_copy, rollback};
-use crate::Server;
+use crate::{RecoveryPlan, Server};
 
 /// The count for a node that has left without a check, as version 0.3.0 allows.
 const UNCHECKED: u64 = 1;
@@ -28,13 +28,24 @@ pub(super) fn alarms(uptime: &Uptime) -> Vec<u64> {
     nodes
 }
 
-/// Records in a stopped node's data directory that a recovery has given up these nodes.
-pub(crate) fn note_lost(directory: &Path, nodes: &[u64]) -> Result<(), StoreError> {
+/// Returns whether a node is known to be removed or given up.
+pub(crate) fn has_left(uptime: &Uptime, node: u64) -> bool {
+    uptime.alarm_counts.contains_key(&node)
+}
+
+/// Records a recovery in a stopped node's data directory.
+pub(crate) fn note_recovery(directory: &Path, plan: &RecoveryPlan) -> Result<(), StoreError> {
     let mut uptime = rollback::stored(directory)?;
-    for node in nodes {
-        raise_count(&mut uptime, *node, |_| CHECKED);
-    }
+    keep_survivors(&mut uptime, plan);
     Note::Uptime.write(directory, &rollback::encode(&uptime))
+}
+
+/// Gives up all nodes but the survivors, also those that the system shard's newest replica does not name.
+fn keep_survivors(uptime: &mut Uptime, plan: &RecoveryPlan) {
+    let is_unnamed = |node: &&u64| !plan.survivors.contains(node) && !has_left(uptime, **node);
+    for node in Vec::from_iter(uptime.seen.keys().filter(is_unnamed).chain(&plan.lost).copied()) {
+        raise_count(uptime, node, |_| CHECKED);
+    }
 }
 
 /// Raises the alarm if a node that may have the only copy has left without a check. Runs until dropped.
@@ -64,6 +75,15 @@ pub(super) async fn watch_removals(server: Arc<Server>) {
 impl Server {
     pub(crate) fn note_checked_removal(&self, node: u64) {
         self.raise_alarm_count(node, |_| CHECKED);
+    }
+
+    pub(crate) async fn note_recovery(&self, plan: &RecoveryPlan) -> Result<(), StoreError> {
+        plan.survivors.iter().for_each(|node| self.uptimes.note_joined(*node));
+        self.uptimes.change(|own| {
+            keep_survivors(own, plan);
+            true
+        });
+        self.store_uptime().await
     }
 
     pub(crate) async fn alarm_for_removed(&self, node: u64) -> Result<(), StoreError> {

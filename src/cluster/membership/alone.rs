@@ -6,8 +6,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use bytes::Bytes;
-use everstep_base::blocking;
 use everstep_base::config::address::is_loopback;
 use everstep_base::telemetry::throttle::Throttle;
 use everstep_raft::Origin;
@@ -15,14 +13,11 @@ use everstep_storage::identity::Note;
 use everstep_storage::StoreError;
 use futures::future::join_all;
 use proto::everstep::admin::v1::{GreetRequest, GreetResponse};
-use proto::Message;
-use statemachine::op::op::Kind;
-use statemachine::op::Proposal;
-use statemachine::tables;
 use tokio::time::sleep;
 
 use super::bootstrap::{Bootstrap, BootstrapError};
 use super::handshake::{greet_with, Answer};
+use super::only_voter::StoredMembers;
 use crate::{Server, SYSTEM_SHARD};
 
 /// Longer than the interval at which members try a node that is down.
@@ -56,16 +51,8 @@ pub(super) async fn look_for_members(server: &Server, plan: &Bootstrap) -> Resul
 
 /// Returns the present and former members, if this node is the system shard's only voter. Nobody can join without it then.
 pub(super) async fn known_to_only_voter(server: &Server) -> Result<Option<BTreeSet<u64>>, BootstrapError> {
-    let Some(rows) = server.groups.stored_rows(SYSTEM_SHARD).await? else { return Ok(None) };
-    let mut nodes = tables::nodes(&rows)?;
-    let visit = |proposal: Bytes| match Proposal::decode(proposal).ok().and_then(|proposal| proposal.op?.kind) {
-        Some(Kind::InitCluster(init)) => nodes.extend(init.nodes),
-        Some(Kind::RestoreCluster(restore)) => nodes.extend(restore.nodes),
-        Some(Kind::JoinNode(join)) => nodes.extend(join.node),
-        _ => {}
-    };
-    let is_only_voter = blocking::in_place(|| server.groups.is_only_voter(SYSTEM_SHARD, visit))?;
-    let others = tables::members(&rows)?.into_iter().map(|it| it.node_id).chain(nodes.iter().map(|it| it.node_id));
+    let StoredMembers { nodes, former, is_only_voter } = StoredMembers::read(server).await?;
+    let others = nodes.iter().map(|node| node.node_id).chain(former);
     Ok(is_only_voter.then(|| others.chain([server.directory.this_node()]).collect()))
 }
 

@@ -27,7 +27,7 @@ use statemachine::split::layout;
 use statemachine::{op, state, tables, Format, Rule};
 use tokio::time::{sleep, timeout, Instant};
 
-use super::{alone, founding, member_file, origin, replicas, Admission};
+use super::{alone, founding, member_file, only_voter, origin, replicas, Admission};
 use crate::admin::{access, time_zones};
 use crate::{health, RouteError, Server, Target, SYSTEM_SHARD};
 
@@ -87,6 +87,11 @@ pub async fn bootstrap(server: &Arc<Server>, plan: &Bootstrap) -> Result<(), Boo
     super::recover::finish(server, &[other_addresses(server, plan), plan.pods.clone()].concat()).await?;
     let earlier = origin::load(server, plan).await?;
     super::superseded::refuse_if_given_up(&plan.data_dir, server.directory.uuid().as_deref())?;
+    let member_file = plan.member_file.clone().filter(|path| server.metadata.names_no_member || path.exists());
+    if let Some(path) = &member_file {
+        member_file::check(server, path).await?;
+    }
+    only_voter::ask_members(server, plan).await?;
     // These tasks call other nodes, which refuse a call without the origin. They cannot wait for the end of bootstrap,
     // because a joining node may lead a shard before it serves.
     super::keep_members(server);
@@ -95,8 +100,7 @@ pub async fn bootstrap(server: &Arc<Server>, plan: &Bootstrap) -> Result<(), Boo
         server.write_uptime().await;
     }
     server.tasks.spawn("uptime", health::rollback::record_uptime(server.clone()));
-    if let Some(path) = plan.member_file.clone().filter(|path| server.metadata.names_no_member || path.exists()) {
-        member_file::check(server, &path).await?;
+    if let Some(path) = member_file {
         server.tasks.spawn("member file", member_file::keep(server.clone(), path));
     }
     // The admission check must finish before any local replica can vote.
@@ -228,7 +232,7 @@ pub(super) async fn ask_to_join(
 }
 
 /// Returns every address at which another node may be listening.
-fn other_addresses(server: &Server, plan: &Bootstrap) -> Vec<String> {
+pub(super) fn other_addresses(server: &Server, plan: &Bootstrap) -> Vec<String> {
     let all: BTreeSet<String> =
         server.directory.peers.addresses().all().into_iter().chain(plan.join.iter().cloned()).collect();
     all.into_iter().collect()
@@ -236,7 +240,7 @@ fn other_addresses(server: &Server, plan: &Bootstrap) -> Vec<String> {
 
 /// Repeats the admission check while bootstrap waits. The node may have been removed meanwhile or may belong to another
 /// cluster, and would then wait forever.
-async fn check_admission_again(server: &Server, plan: &Bootstrap) -> Result<Admission, BootstrapError> {
+pub(super) async fn check_admission_again(server: &Server, plan: &Bootstrap) -> Result<Admission, BootstrapError> {
     server.directory.update_peers();
     match super::greet(server, &plan.cluster_id, &other_addresses(server, plan)).await {
         Admission::Refused(why) => Err(BootstrapError::Refused(why)),

@@ -13,10 +13,10 @@ use std::time::Duration;
 use anyhow::{ensure, Context};
 use bytes::Bytes;
 use everstep_base::blocking;
-use everstep_raft::{Command, Origin, Replica, StoppedNode};
+use everstep_raft::{applied_hash, Command, Origin, Replica, StoppedNode};
 use everstep_storage::{identity, record_cluster, LogId, LogStore, ReplicaDirectory, StorageConfig, StoreError};
 use futures::future::join_all;
-use proto::everstep::admin::v1::{AppliedHash, GreetResponse, Survey, SurveyedReplica};
+use proto::everstep::admin::v1::{GreetResponse, Survey, SurveyedReplica};
 use proto::Message;
 use statemachine::{op, tables, Format};
 use tokio::time::sleep;
@@ -77,12 +77,7 @@ impl Recovery {
         }
         let mut damaged = Vec::new();
         for (&shard, replica) in &replicas {
-            let last = replica.last().map(|LogId { term, leader, index }| AppliedHash {
-                term,
-                leader,
-                index,
-                ..Default::default()
-            });
+            let last = replica.last().map(applied_hash::without_hash);
             let ancestors =
                 tables::lineage(&replica.rows())?.into_iter().filter(|split| split.parent != shard).collect();
             let surveyed = SurveyedReplica { shard, last, time: tables::shard_time(&replica.rows())?, ancestors };
@@ -175,7 +170,7 @@ impl Recovery {
             // Store the new UUID first, so that the lost nodes are ignored even if a later step crashes.
             record_cluster(&self.data_dir, &origin_of(&plan).to_string())?;
             forget_old_cluster(&self.data_dir)?;
-            removed::note_lost(&self.data_dir, &plan.lost)?;
+            removed::note_recovery(&self.data_dir, &plan)?;
             self.replicas.retain(|shard, _| plan.kept.contains_key(shard));
             forget_lost_children(&plan, &self.data_dir, self.stopped.log_store())?;
             for &shard in plan.kept.keys() {
@@ -201,12 +196,14 @@ pub(crate) fn recovered_from(data_dir: &Path) -> Result<Vec<String>, StoreError>
     Ok(identity::Note::RecoveredFrom.read(data_dir)?.unwrap_or_default().split_whitespace().map(String::from).collect())
 }
 
+pub(super) fn stored_plan(data_dir: &Path) -> Result<Option<String>, StoreError> {
+    Ok(identity::Note::Recovery.read(data_dir)?.filter(|text| !text.is_empty()))
+}
+
 /// Carries out a stored plan, if there is one. Until all survivors at `addresses` have the same plan, it changes nothing,
 /// because nodes with different plans could delete all replicas of a shard between them.
 pub(super) async fn finish(server: &Server, addresses: &[String]) -> Result<(), BootstrapError> {
-    let Some(text) = identity::Note::Recovery.read(server.data_dir())?.filter(|text| !text.is_empty()) else {
-        return Ok(());
-    };
+    let Some(text) = stored_plan(server.data_dir())? else { return Ok(()) };
     let (plan, this_node) =
         (RecoveryPlan::decode(&text).map_err(BootstrapError::Refused)?, server.directory.this_node());
     // Once this node has agreed, the others delete their replicas of these shards.
@@ -223,8 +220,7 @@ pub(super) async fn finish(server: &Server, addresses: &[String]) -> Result<(), 
     tracing::warn!(uuid = plan.uuid, "all survivors agree: the recovery begins, and can no longer be canceled");
     blocking::in_place(|| record_cluster(server.data_dir(), &origin_of(&plan).to_string()))?;
     blocking::in_place(|| forget_old_cluster(server.data_dir()))?;
-    plan.lost.iter().for_each(|node| server.note_checked_removal(*node));
-    server.write_uptime().await;
+    server.note_recovery(&plan).await?;
     blocking::in_place(|| forget_lost_children(&plan, server.data_dir(), server.groups.log_store()))?;
     for (&shard, kept) in &plan.kept {
         if kept.node == this_node {

@@ -107,6 +107,17 @@ fn a_survivor_carries_out_its_plan_only_once() {
 }
 
 #[test]
+fn an_older_image_does_not_lead_a_shard_alone() {
+    passes(&["1000587"], "faults");
+    passes(&["1000687"], "faults");
+}
+
+#[test]
+fn an_only_voter_goes_on_without_a_member_only_after_a_recovery() {
+    passes(&["1000787"], "faults");
+}
+
+#[test]
 fn the_last_pod_starts_beside_removed_ones() {
     passes(&["86"], "removals");
 }
