@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use http::Extensions;
+use http::{Extensions, HeaderMap};
 use tokio::time::Instant;
-use tonic::metadata::{AsciiMetadataValue, MetadataMap};
+use tonic::metadata::AsciiMetadataValue;
 
 /// Longest accepted client timeout; longer ones are shortened to it.
 const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 3600);
@@ -25,7 +25,7 @@ pub struct Call<T> {
 impl<T> Call<T> {
     pub fn new(request: tonic::Request<T>) -> Self {
         let received = Instant::now();
-        let deadline = timeout_of(request.metadata()).map(|timeout| received + timeout);
+        let deadline = timeout_of(request.metadata().as_ref()).map(|timeout| received + timeout);
         let name = request.metadata().get("client-name").and_then(|name| name.to_str().ok());
         let client_name = name.unwrap_or_default().to_owned();
         let client_version = request.metadata().get("client-version").cloned();
@@ -52,8 +52,8 @@ impl<T> Call<T> {
 }
 
 /// Parses the `grpc-timeout` header: at most eight digits and a unit.
-fn timeout_of(metadata: &MetadataMap) -> Option<Duration> {
-    let text = metadata.get("grpc-timeout")?.to_str().ok()?;
+pub(super) fn timeout_of(headers: &HeaderMap) -> Option<Duration> {
+    let text = headers.get("grpc-timeout")?.to_str().ok()?;
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     let count: u64 = digits.parse().ok()?;
     let timeout = match unit {
@@ -73,9 +73,9 @@ mod tests {
     use super::*;
 
     fn timeout(text: &'static str) -> Option<Duration> {
-        let mut metadata = MetadataMap::new();
-        metadata.insert("grpc-timeout", text.parse().expect("ascii"));
-        timeout_of(&metadata)
+        let mut headers = HeaderMap::new();
+        headers.insert("grpc-timeout", text.parse().expect("ascii"));
+        timeout_of(&headers)
     }
 
     #[test]

@@ -1,8 +1,9 @@
 //! Serves client connections. Each connection is closed gracefully at a maximum age, once its requests have finished.
 
 use std::convert::Infallible;
+use std::future::{poll_fn, Future};
 use std::io;
-use std::pin::Pin;
+use std::pin::{pin, Pin};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -11,13 +12,17 @@ use everstep_cluster::Alarms;
 use futures::stream::{self, StreamExt};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf, ReadHalf};
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 use tonic::body::Body;
 use tonic::transport::server::Connected;
 use tonic::transport::Server;
-use tower::Service;
+use tonic::Status;
+use tower::{Service, ServiceExt};
 
+use super::call::timeout_of;
+use super::errors::ApiError;
 use super::gathered_writes::GatheredWrites;
 
 /// Maximum age of a client connection. Clients then reconnect, which spreads them to nodes that joined later. This is
@@ -47,7 +52,7 @@ pub async fn serve<S>(
     let accepting = async {
         loop {
             let close = stop.child_token();
-            let mut unfit = std::pin::pin!(until_unfit(&mut alarms));
+            let mut unfit = pin!(until_unfit(&mut alarms));
             loop {
                 tokio::select! {
                     (stream, _) = listener.next() => open.spawn(serve_one(server.clone(), service.clone(), stream, &close)),
@@ -77,7 +82,7 @@ fn serve_one<T, S>(
     service: S,
     stream: T,
     stop: &CancellationToken,
-) -> impl std::future::Future<Output = ()> + Send + 'static
+) -> impl Future<Output = ()> + Send + 'static
 where
     T: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
     S: Service<http::Request<Body>, Response = http::Response<Body>, Error = Infallible> + Clone + Send + 'static,
@@ -95,11 +100,34 @@ where
     };
     // Keep the stream of connections open: a tonic server stops, with its connections, when the stream ends.
     let only = stream::iter([Ok::<_, io::Error>(connection)]).chain(stream::pending());
+    let service = tower::service_fn(move |request| call_until_deadline(service.clone(), request));
     let served = server.max_connection_age(age).serve_with_incoming_shutdown(service, only, over.cancelled_owned());
     async move {
         if let Err(error) = served.await {
             tracing::warn!(%error, "cannot serve a connection");
         }
+    }
+}
+
+/// Answers `DeadlineExceeded` at the client's deadline, as Temporal does. tonic would answer `Cancelled`, but its timer first polls this
+/// future once more.
+fn call_until_deadline<S>(
+    service: S,
+    request: http::Request<Body>,
+) -> impl Future<Output = Result<S::Response, S::Error>>
+where
+    S: Service<http::Request<Body>, Response = http::Response<Body>>,
+{
+    let deadline = timeout_of(request.headers()).map(|timeout| Instant::now() + timeout);
+    async move {
+        let mut called = pin!(service.oneshot(request));
+        let poll = |context: &mut Context<'_>| match called.as_mut().poll(context) {
+            Poll::Pending if deadline.is_some_and(|deadline| Instant::now() >= deadline) => {
+                Poll::Ready(Ok(Status::from(ApiError::DeadlineExceeded).into_http()))
+            }
+            polled => polled,
+        };
+        poll_fn(poll).await
     }
 }
 
@@ -157,14 +185,14 @@ mod tests {
     use std::sync::atomic::{AtomicU32, Ordering};
     use std::sync::Arc;
 
-    use hyper_util::rt::TokioIo;
+    use hyper_util::rt::{TokioExecutor, TokioIo};
     use proto::grpc::health::v1::health_client::HealthClient;
     use proto::grpc::health::v1::health_server::{Health, HealthServer};
     use proto::grpc::health::v1::{HealthCheckRequest, HealthCheckResponse};
     use tokio::io::duplex;
-    use tokio::time::{sleep, Instant};
+    use tokio::time::sleep;
     use tonic::transport::Endpoint;
-    use tonic::{Request, Response, Status};
+    use tonic::{Code, Request, Response};
 
     use super::*;
 
@@ -197,5 +225,22 @@ mod tests {
         }
         let opened = opened.load(Ordering::Relaxed);
         assert!((9..=14).contains(&opened), "{opened} connections within an hour");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_call_that_outlasts_its_deadline_exceeds_it() {
+        let (client, stream) = duplex(1 << 16);
+        tokio::spawn(serve_one(Server::builder(), HealthServer::new(Late), stream, &CancellationToken::new()));
+        // A tonic client would end the call by itself.
+        let connected = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(client)).await;
+        let (mut sender, connection) = connected.expect("it connects");
+        tokio::spawn(connection);
+        let request = http::Request::post("http://server/grpc.health.v1.Health/Check").header("grpc-timeout", "3S");
+        let empty_message = "\0".repeat(5);
+        let response = sender.send_request(request.body(empty_message).expect("it is valid")).await.expect("an answer");
+        assert_eq!(
+            Status::from_header_map(response.headers()).map(|status| status.code()),
+            Some(Code::DeadlineExceeded)
+        );
     }
 }
