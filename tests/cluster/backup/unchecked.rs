@@ -1,9 +1,12 @@
 //! Tests backups whose snapshots come from a version before 0.4.0, which may have hashed a damaged file.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
+use everstep::backup::{select, Copies, Source, Storage};
 use everstep::node::Node;
+use everstep::tls::Connector;
 use everstep_storage::FileHash;
 use proto::everstep::peer::v1::SnapshotManifest;
 use proto::Message;
@@ -56,6 +59,15 @@ async fn damage_behind_a_matching_hash_is_reported_and_justifies_no_pruning() {
     snapshots[1..].iter().for_each(|path| damage(path));
     let verified = site.backup(&["verify"]);
     assert!(!verified.is_ok && verified.text.matches("LOST: ").count() == 2, "{verified:?}");
+    let storage = Arc::new(Storage::open(&site.storage().to_string_lossy()).expect("it exists"));
+    let source = Source::new(Connector::default(), vec![site.node.server().node_status().peer_address]);
+    let copies = Copies::open(&storage, &source, u64::MAX).await.expect("the cluster answers");
+    let latest = select(&storage, None).await.expect("it has one cluster").latest().expect("it has snapshots");
+    let checked = copies.check_old_snapshots(latest, site.directory.path()).await;
+    assert!(
+        checked.is_err_and(|error| error.to_string().contains("has copied a damaged file")),
+        "`create` would succeed"
+    );
     assert!(site.backup(&["prune", "--keep", "1ms"]).is_ok && snapshots[0].exists());
     let (config, path) = site.write_config("restored");
     let restored = site.backup(&["restore", "--config", &path]);
