@@ -63,7 +63,8 @@ def run(test: Test, timeout: float) -> tuple[bool, str]:
             stdin=subprocess.DEVNULL,
             stdout=log,
             stderr=log,
-            start_new_session=True,
+            # Linux shares the cores evenly between sessions, whatever the priority of their processes.
+            process_group=0,
         )
         RUNNING.add(process.pid)
         try:
