@@ -21,9 +21,9 @@ pub(super) struct Args {
     config: Option<PathBuf>,
     #[command(flatten)]
     dynamic: options::Dynamic,
-    /// File in which a node without other `peers` and without `join` records that its cluster has grown, so that it founds no
-    /// second one after losing its data. Keep it on another disk. Default: the configuration file's name, with `.member` as
-    /// its extension.
+    /// File in which a node that has been alone records that its cluster has grown, so that it runs no second one after its
+    /// data was lost or set back. Keep it on another disk. Default: the configuration file's name, with `.member` as its
+    /// extension.
     #[arg(long, value_name = "FILE", env = "EVERSTEP_MEMBER_FILE")]
     member_file: Option<PathBuf>,
     /// Stop when standard input is closed, so that the node does not outlive its supervisor.

@@ -43,6 +43,8 @@ impl AdminService {
             && member.is_some_and(|member| member.incarnation == request.incarnation);
         if is_member && !request.peer_address.is_empty() {
             self.server.directory.peers.addresses().set_reported(node, &request.peer_address);
+        } else if is_ours && self.server.uptimes.own().seen.contains_key(&node) {
+            self.server.directory.peers.addresses().set_claimed(node, &request.peer_address);
         }
         if self.server.directory.peers.node(node).is_some() {
             self.server.links.note_start(node, request.started);

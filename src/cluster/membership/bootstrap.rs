@@ -44,7 +44,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 pub struct Bootstrap {
     pub cluster_id: String,
     pub data_dir: PathBuf,
-    /// Where a node without other `peers` and without `join` records that its cluster has grown.
+    /// Where a node that has been alone records that its cluster has grown.
     pub member_file: Option<PathBuf>,
     /// Number of data shards of a new cluster. An existing cluster keeps its number.
     pub data_shards: u32,
@@ -87,11 +87,9 @@ pub async fn bootstrap(server: &Arc<Server>, plan: &Bootstrap) -> Result<(), Boo
     super::recover::finish(server, &[other_addresses(server, plan), plan.pods.clone()].concat()).await?;
     let earlier = origin::load(server, plan).await?;
     super::superseded::refuse_if_given_up(&plan.data_dir, server.directory.uuid().as_deref())?;
-    let member_file = plan.member_file.clone().filter(|path| server.metadata.names_no_member || path.exists());
-    if let Some(path) = &member_file {
-        member_file::check(server, path).await?;
-    }
-    only_voter::ask_members(server, plan).await?;
+    let members = only_voter::StoredMembers::read(server).await?;
+    plan.member_file.iter().try_for_each(|path| member_file::check(server, path, members.is_only_voter))?;
+    only_voter::ask_members(server, plan, &members).await?;
     // These tasks call other nodes, which refuse a call without the origin. They cannot wait for the end of bootstrap,
     // because a joining node may lead a shard before it serves.
     super::keep_members(server);
@@ -100,7 +98,7 @@ pub async fn bootstrap(server: &Arc<Server>, plan: &Bootstrap) -> Result<(), Boo
         server.write_uptime().await;
     }
     server.tasks.spawn("uptime", health::rollback::record_uptime(server.clone()));
-    if let Some(path) = member_file {
+    if let Some(path) = plan.member_file.clone() {
         server.tasks.spawn("member file", member_file::keep(server.clone(), path));
     }
     // The admission check must finish before any local replica can vote.

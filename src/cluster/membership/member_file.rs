@@ -1,10 +1,11 @@
-//! Keeps the node from which a cluster has grown from founding a second one after it has lost its data directory.
+//! Keeps a node from which a cluster has grown from running a second one after its data directory was lost or set back.
 //!
-//! Its configuration names no other node, so with an empty directory it looks like a new installation. While its cluster
-//! has other members, it therefore keeps a file outside that directory. So does a recovered node, whose former cluster may run.
+//! If its configuration names no other node, it looks like a new installation with an empty directory. While its cluster has other
+//! members, it therefore keeps a file outside that directory. So does a recovered node, whose former cluster may run.
 //!
-//! An older image of the directory could lead the shards that had no other voter then. So the file and a note in the directory both
-//! count the steps of growth: the first join, and each shard that has gained voters.
+//! An image from a time alone knows of no member to ask, whatever the configuration. So every node that may have been alone
+//! keeps the file. The file and a note in the directory both count the steps of growth: each node that has joined, and each
+//! shard that has gained voters.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
@@ -18,13 +19,14 @@ use everstep_storage::StoreError;
 use tokio::time::sleep;
 
 use super::bootstrap::BootstrapError;
-use crate::Server;
+use super::{origin, Rows};
+use crate::{Server, SYSTEM_SHARD};
 
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 const RECOVERED: &str = "This node was recovered from a cluster with other members.";
 
 /// Fails if the node has the file, and its data is gone or older. With `join` or `peers`, an empty directory asks the others.
-pub(super) async fn check(server: &Server, path: &Path) -> Result<(), BootstrapError> {
+pub(super) fn check(server: &Server, path: &Path, is_only_voter: bool) -> Result<(), BootstrapError> {
     let text = identity::read_marker(path)?;
     let is_inherited = is_inherited(server, text.as_deref().unwrap_or_default())?;
     let Some(text) = text else { return Ok(()) };
@@ -32,7 +34,7 @@ pub(super) async fn check(server: &Server, path: &Path) -> Result<(), BootstrapE
     let is_whole = match describe(server) {
         Some(own) => match text.strip_prefix(&own) {
             Some(of_file) => of_file.parse().is_ok_and(|of_file| steps >= of_file),
-            None => text == RECOVERED || is_inherited || super::alone::known_to_only_voter(server).await?.is_none(),
+            None => text == RECOVERED || is_inherited || !is_only_voter,
         },
         None => !server.metadata.names_no_member,
     };
@@ -46,10 +48,13 @@ pub(super) async fn check(server: &Server, path: &Path) -> Result<(), BootstrapE
     )))
 }
 
-/// Returns whether the file is as a recovered or restored directory found it at its first start. Such a cluster has no founders.
+/// Returns whether the file is as a recovered or restored directory found it at its first start. Such a cluster has no founders, and
+/// a new UUID that no earlier file can name.
 fn is_inherited(server: &Server, text: &str) -> Result<bool, StoreError> {
     let origin = server.directory.peers.identity().origin();
-    let Some(uuid) = origin.uuid.as_ref().filter(|_| origin.founders.is_empty()) else { return Ok(false) };
+    let Some(uuid) = origin.uuid.as_ref().filter(|uuid| origin.founders.is_empty() && !text.contains(*uuid)) else {
+        return Ok(false);
+    };
     let found = format!("{uuid}:{text}");
     match Note::InheritedMemberFile.read(server.data_dir())?.filter(|first| first.starts_with(uuid.as_str())) {
         Some(first) => Ok(first == found),
@@ -67,17 +72,34 @@ fn describe(server: &Server) -> Option<String> {
     Some(format!("The data directory {incarnation} belongs to the cluster {uuid}, which has other members. Step "))
 }
 
+fn steps_of_growth(rows: &Rows, this_node: u64) -> usize {
+    let joined = rows.members.values().filter(|member| member.node_id != this_node && !member.incarnation.is_empty());
+    let shared = rows.placements.values().filter(|place| rows.is_settled(place.shard) && place.voters.len() > 1);
+    1 + joined.count() + shared.count()
+}
+
+/// Returns whether this node may have had a time alone. A recovered or restored cluster has no founders.
+fn may_have_been_alone(server: &Server) -> bool {
+    let (this_node, rows) = (server.directory.this_node(), server.directory.rows());
+    server.metadata.names_no_member
+        || server.directory.peers.identity().origin().founders.iter().all(|founder| *founder == this_node)
+        || rows.placements.get(&SYSTEM_SHARD).is_some_and(|place| place.voters == [this_node])
+}
+
 /// Runs until dropped.
 pub(super) async fn keep(server: Arc<Server>, path: PathBuf) {
+    let (mut changed, this_node) = (server.directory.row_versions.watch_cluster(), server.directory.this_node());
+    let exists = path.exists();
+    while !origin::has_current_rows(&server) || !(exists || may_have_been_alone(&server)) {
+        changed.changed().await.expect("the server has the sender");
+    }
     // After a crash the rows may be older than the file, so only a node that has seen the others leave deletes it.
-    let (mut changed, mut recorded) = (server.directory.row_versions.watch_cluster(), None);
-    let mut steps = noted_steps(&server).unwrap_or_default();
+    let (mut steps, mut recorded) = (noted_steps(&server).unwrap_or_default(), None);
     loop {
         let rows = server.directory.rows();
-        let shared =
-            rows.placements.values().filter(|place| rows.is_settled(place.shard) && place.voters.len() > 1).count();
-        steps = if rows.nodes.len() > 1 || recorded.is_none() { steps.max(1 + shared) } else { 0 };
-        let grown = describe(&server).filter(|_| rows.nodes.len() > 1).map(|text| format!("{text}{steps}"));
+        let has_others = rows.nodes.iter().any(|node| *node != this_node);
+        steps = if has_others || recorded.is_none() { steps.max(steps_of_growth(&rows, this_node)) } else { 0 };
+        let grown = describe(&server).filter(|_| has_others).map(|text| format!("{text}{steps}"));
         let is_recovered = server.directory.cluster().is_some_and(|cluster| cluster.recovered != 0);
         let wanted = grown.or_else(|| is_recovered.then(|| RECOVERED.into()));
         if wanted == recorded {
@@ -88,7 +110,7 @@ pub(super) async fn keep(server: Arc<Server>, path: PathBuf) {
         let (data_dir, path, text) = (server.data_dir().to_owned(), path.clone(), wanted.clone());
         if let Ok(Err(error)) = blocking::spawn(move || record(&data_dir, &path, text, steps)).await {
             if !server.lacks_member_file.swap(true, Ordering::Relaxed) {
-                tracing::warn!(%error, "cannot write the member file: add `join` to the configuration, or see --member-file");
+                tracing::warn!(%error, "cannot write the member file: choose another with --member-file");
             }
             sleep(RETRY_DELAY).await;
         } else {

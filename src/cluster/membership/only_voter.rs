@@ -59,8 +59,12 @@ impl StoredMembers {
 }
 
 /// Returns at once unless this node is some shard's only voter, and has met other members. Fails if one of them knows a later state.
-pub(super) async fn ask_members(server: &Server, plan: &Bootstrap) -> Result<(), BootstrapError> {
-    let (own, stored) = (server.uptimes.own(), StoredMembers::read(server).await?);
+pub(super) async fn ask_members(
+    server: &Server,
+    plan: &Bootstrap,
+    stored: &StoredMembers,
+) -> Result<(), BootstrapError> {
+    let own = server.uptimes.own();
     let mut awaited = BTreeSet::from_iter(own.seen.keys().copied());
     awaited.retain(|node| !stored.former.contains(node) && !has_left(&own, *node));
     if awaited.is_empty() || simulation::omits(Safeguard::OnlyVoterAsks) {
@@ -78,7 +82,7 @@ pub(super) async fn ask_members(server: &Server, plan: &Bootstrap) -> Result<(),
         Throttle::new(WARNING_INTERVAL),
     );
     loop {
-        let asked = addresses.clone();
+        let asked = &addresses | &BTreeSet::from_iter(server.directory.peers.addresses().claimed());
         let answers = join_all(asked.iter().map(|address| greet_with(address, server, request.clone()))).await;
         for (address, answer) in asked.iter().zip(answers) {
             match answer {

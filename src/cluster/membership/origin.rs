@@ -27,6 +27,11 @@ pub(crate) fn uuid_of(cluster: &state::Cluster) -> String {
     uuid::Builder::from_random_bytes(bytes).into_uuid().to_string()
 }
 
+/// Returns false until this node has the cluster's rows. Those from before a recovery name the lost nodes, and do not count.
+pub(super) fn has_current_rows(server: &Server) -> bool {
+    server.directory.cluster().is_some_and(|cluster| Some(uuid_of(&cluster)) == server.directory.uuid())
+}
+
 /// Loads the origin and the other nodes' addresses from the data directory. Returns the address at which this node
 /// listened when it last ran.
 pub(crate) async fn load(server: &Server, plan: &Bootstrap) -> Result<Option<String>, BootstrapError> {

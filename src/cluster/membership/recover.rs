@@ -277,9 +277,9 @@ async fn require_as_surveyed(server: &Server, shard: u32, last: LogId) -> anyhow
     Ok(blocking::in_place(|| verify(&replica, server.groups.log_store(), shard))?)
 }
 
-/// Keeps the recovered node from waiting for the old cluster's standbys and lost nodes.
+/// Keeps the recovered node from waiting for the old cluster's standbys and lost nodes, and from counting its steps of growth.
 fn forget_old_cluster(data_dir: &Path) -> Result<(), StoreError> {
-    [identity::Note::Standby, identity::Note::Lease, identity::Note::Join]
+    [identity::Note::Standby, identity::Note::Lease, identity::Note::Join, identity::Note::Grown]
         .iter()
         .try_for_each(|note| note.remove(data_dir))
 }

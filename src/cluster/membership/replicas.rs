@@ -68,8 +68,7 @@ fn needed(server: &Server, rows: &Rows) -> BTreeSet<u32> {
 }
 
 async fn create_missing(server: &Arc<Server>, busy: &Busy) -> Result<(), OpenError> {
-    // Rows from before a recovery name the lost nodes.
-    if server.directory.cluster().is_none_or(|cluster| Some(origin::uuid_of(&cluster)) != server.directory.uuid()) {
+    if !origin::has_current_rows(server) {
         return Ok(());
     }
     let rows = &server.directory.rows();

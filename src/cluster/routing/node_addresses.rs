@@ -14,6 +14,8 @@ struct KnownAddresses {
     stored: Option<String>,
     /// The address that the node reported in its latest greeting.
     reported: Option<String>,
+    /// The same as `reported`, from a greeting that could not be checked against the system shard. It only gets greetings.
+    claimed: Option<String>,
     /// The address at which the node last responded.
     found: Option<String>,
 }
@@ -52,6 +54,14 @@ impl NodeAddresses {
     /// Sets the address that a member reported for itself.
     pub(crate) fn set_reported(&mut self, node: u64, address: &str) {
         self.0.entry(node).or_default().reported = Some(address.to_owned());
+    }
+
+    pub(crate) fn set_claimed(&mut self, node: u64, address: &str) {
+        self.0.entry(node).or_default().claimed = Some(address.to_owned());
+    }
+
+    pub(crate) fn claimed(&self) -> Vec<String> {
+        self.0.values().filter_map(|known| known.claimed.clone()).collect()
     }
 
     /// Sets the address at which the node responded.

@@ -113,8 +113,16 @@ fn an_older_image_does_not_lead_a_shard_alone() {
 }
 
 #[test]
-fn an_only_voter_goes_on_without_a_member_only_after_a_recovery() {
+fn an_only_voter_waits_for_a_member_until_it_answers_or_is_given_up() {
     passes(&["1000787"], "faults");
+    passes(&["1000887"], "faults");
+}
+
+#[test]
+fn an_image_from_a_time_alone_is_refused() {
+    for seed in ["1000297", "1000397", "1000497", "1000597"] {
+        passes(&[seed], "faults");
+    }
 }
 
 #[test]

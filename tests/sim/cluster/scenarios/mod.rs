@@ -10,6 +10,7 @@ mod lost_disks;
 mod mishaps;
 mod recoveries;
 mod settings;
+mod times_alone;
 
 use self::last_replicas::{Ending, Witness};
 use crate::faults::{BucketFault, Fault};
@@ -142,18 +143,29 @@ async fn of_growth(seed: u64) {
         4 if seed % 100 == 64 => last_replicas::uncopied_log(true).await,
         4 => growth::restored_within_a_split().await,
         5 | 6 => growth::with_a_standby().await,
-        7 if seed % 1000 == 187 => recoveries::survivor_is_damaged("state/1/gen-1").await,
-        7 if seed % 1000 == 287 => recoveries::survivor_is_damaged("log").await,
-        7 if seed % 1000 == 387 => recoveries::kept_replica_changes().await,
-        7 if seed % 1000 == 487 => recoveries::plan_is_repeated().await,
-        7 if seed % 1000 == 587 => recoveries::only_voter_is_set_back(0).await,
-        7 if seed % 1000 == 687 => recoveries::only_voter_is_set_back(1).await,
-        7 if seed % 1000 == 787 => recoveries::only_voter_loses_the_other_member().await,
-        7 if seed % 1000 == 197 => recoveries::recovery_leaves_unused_numbers().await,
-        7 if seed % 100 == 87 => recoveries::survivors_move().await,
-        7 if seed % 100 == 97 => recoveries::recovery_undoes_a_split().await,
-        7 => recoveries::recovered_from_several_nodes(seed % 20 == 7).await,
+        7 => of_recoveries(seed).await,
         8 => growth::stale_voter_meets_a_new_replica().await,
         _ => growth::founder_without_its_shards().await,
+    }
+}
+
+async fn of_recoveries(seed: u64) {
+    match seed % 1000 {
+        187 => recoveries::survivor_is_damaged("state/1/gen-1").await,
+        287 => recoveries::survivor_is_damaged("log").await,
+        387 => recoveries::kept_replica_changes().await,
+        487 => recoveries::plan_is_repeated().await,
+        587 => recoveries::only_voter_is_set_back(0).await,
+        687 => recoveries::only_voter_is_set_back(1).await,
+        787 => recoveries::only_voter_loses_the_other_member().await,
+        887 => recoveries::only_voter_waits_for_a_moved_member().await,
+        197 => recoveries::recovery_leaves_unused_numbers().await,
+        297 => times_alone::after_a_shrink().await,
+        397 => times_alone::after_a_recovery().await,
+        497 => times_alone::after_a_restore().await,
+        597 => times_alone::after_a_removal().await,
+        _ if seed % 100 == 87 => recoveries::survivors_move().await,
+        _ if seed % 100 == 97 => recoveries::recovery_undoes_a_split().await,
+        _ => recoveries::recovered_from_several_nodes(seed % 20 == 7).await,
     }
 }

@@ -225,8 +225,8 @@ pub async fn only_voter_is_set_back(shard: u32) {
     .await;
 }
 
-/// A node is still the only voter when the node that has joined it is lost for good.
-pub async fn only_voter_loses_the_other_member() {
+/// Returns a stopped cluster whose first node is still the only voter, because it could not call the node that has joined it.
+async fn interrupted_join() -> Site {
     let mut site = Site::new(1..=1, None).with_one_shard();
     bring_up(&site).await;
     faults::inject([Fault::Link(1, 2, faults::LinkFault::Firewall)]).await;
@@ -235,6 +235,22 @@ pub async fn only_voter_loses_the_other_member() {
     seconds(6).await;
     faults::inject([1, 2].map(Fault::Killed)).await;
     faults::heal();
+    site
+}
+
+/// The member for which an only voter waits returns at another address.
+pub async fn only_voter_waits_for_a_moved_member() {
+    let site = interrupted_join().await;
+    let mut config = site.config(2);
+    config.listen.peer.set_port(PEER_PORT + 1);
+    site.start(1).await;
+    machines::order(2, Order::Start(config.into())).await;
+    eventually(60, "progress", async || start_once(2, "first").await.map_err(|error| error.to_string())).await;
+}
+
+/// The member for which an only voter waits is lost for good.
+pub async fn only_voter_loses_the_other_member() {
+    let mut site = interrupted_join().await;
     site.nodes.pop();
     site.start(1).await;
     seconds(8).await;
