@@ -43,7 +43,7 @@ impl AdminService {
             && member.is_some_and(|member| member.incarnation == request.incarnation);
         if is_member && !request.peer_address.is_empty() {
             self.server.directory.peers.addresses().set_reported(node, &request.peer_address);
-        } else if is_ours && self.server.uptimes.own().seen.contains_key(&node) {
+        } else if is_ours && self.server.is_opening() {
             self.server.directory.peers.addresses().set_claimed(node, &request.peer_address);
         }
         if self.server.directory.peers.node(node).is_some() {

@@ -180,14 +180,16 @@ fn threats_to_writes(node: &NodeStatus, nodes: usize) -> Vec<String> {
              stop one of them"
         ));
     }
-    // Nodes on one machine lose the member file only together with the whole cluster.
-    if nodes > 1 && (lacks_member_file || (node.names_no_member && !address::is_loopback(&node.peer_address))) {
-        let loss = match lacks_member_file {
-            true => "after the loss of its disk, because it cannot write its member file",
-            false => "if its machine were set up anew",
-        };
+    if nodes > 1 && lacks_member_file {
         threats.push(format!(
-            "node {id} would found another cluster {loss}: add `join` to its configuration, and restart it once this is the only problem"
+            "node {id} cannot write its member file, and could run another cluster if its data were lost or set back: restart it with \
+             a writable --member-file once this is the only problem"
+        ));
+    } else if nodes > 1 && node.names_no_member && !address::is_loopback(&node.peer_address) {
+        // Nodes on one machine lose the member file only together with the whole cluster.
+        threats.push(format!(
+            "node {id} would found another cluster if its machine were set up anew: add `join` to its configuration, and restart it \
+             once this is the only problem"
         ));
     }
     threats

@@ -103,7 +103,7 @@ impl Server {
             removed_with_writes: super::removed::alarms(&uptime),
             uptime: Some(uptime),
             foreign_caller: self.directory.peers.identity().foreign_caller().unwrap_or_default(),
-            lacks_member_file: metadata.names_no_member && self.lacks_member_file.load(Ordering::Relaxed),
+            lacks_member_file: self.lacks_member_file.load(Ordering::Relaxed),
             broken_links: self.broken_links(),
             configured_nodes: metadata.configured_nodes,
             replicas_max: metadata.replicas_max,

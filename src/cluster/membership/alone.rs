@@ -21,7 +21,7 @@ use super::only_voter::StoredMembers;
 use crate::{Server, SYSTEM_SHARD};
 
 /// Longer than the interval at which members try a node that is down.
-const LISTEN_FOR: Duration = Duration::from_secs(3);
+pub(super) const LISTEN_FOR: Duration = Duration::from_secs(3);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 

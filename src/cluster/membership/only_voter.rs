@@ -2,7 +2,7 @@
 //!
 //! A shard has a single voter for a while after a recovery, a restore, or the first join. An image from that time needs no other
 //! node to accept writes, although the shard may have gained voters since. So an only voter asks all other members before it starts
-//! any shard. It writes nothing meanwhile, so that the newest image can still be put back.
+//! any shard, and the later ones that greet it. It writes nothing meanwhile, so that the newest image can still be put back.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,8 +20,9 @@ use statemachine::op::op::Kind;
 use statemachine::op::Proposal;
 use statemachine::state::{MemberState, Node};
 use statemachine::tables;
-use tokio::time::sleep;
+use tokio::time::{sleep, Instant};
 
+use super::alone::LISTEN_FOR;
 use super::bootstrap::{check_admission_again, other_addresses, Bootstrap, BootstrapError};
 use super::handshake::{greet_with, Answer};
 use super::{list, recover};
@@ -81,7 +82,9 @@ pub(super) async fn ask_members(
         GreetRequest { committed_of: ends.keys().copied().collect(), ..Default::default() },
         Throttle::new(WARNING_INTERVAL),
     );
+    let began = Instant::now();
     loop {
+        let has_listened = began.elapsed() >= LISTEN_FOR;
         let asked = &addresses | &BTreeSet::from_iter(server.directory.peers.addresses().claimed());
         let answers = join_all(asked.iter().map(|address| greet_with(address, server, request.clone()))).await;
         for (address, answer) in asked.iter().zip(answers) {
@@ -103,11 +106,11 @@ pub(super) async fn ask_members(
                 Answer::Greeting(_) | Answer::Unimplemented | Answer::Nobody | Answer::Silence => {}
             }
         }
-        if awaited.is_empty() {
+        if awaited.is_empty() && has_listened {
             return Ok(());
         }
         check_admission_again(server, plan).await?;
-        if warnings.admit("silent").is_some() {
+        if !awaited.is_empty() && warnings.admit("silent").is_some() {
             tracing::warn!(
                 nodes = list(&awaited),
                 "this node is a shard's only voter, and waits for other members to rule out that its data directory is an older \

@@ -65,6 +65,10 @@ pub fn data_dir(node: u64) -> PathBuf {
     root().join(node.to_string())
 }
 
+pub fn image_of(node: u64) -> PathBuf {
+    data_dir(node).with_extension("image")
+}
+
 pub fn member_file(node: u64) -> PathBuf {
     data_dir(node).with_extension("member")
 }

@@ -110,6 +110,7 @@ fn a_survivor_carries_out_its_plan_only_once() {
 fn an_older_image_does_not_lead_a_shard_alone() {
     passes(&["1000587"], "faults");
     passes(&["1000687"], "faults");
+    passes(&["1000987"], "faults");
 }
 
 #[test]

@@ -8,6 +8,7 @@ mod growth;
 mod last_replicas;
 mod lost_disks;
 mod mishaps;
+mod only_voters;
 mod recoveries;
 mod settings;
 mod times_alone;
@@ -155,10 +156,11 @@ async fn of_recoveries(seed: u64) {
         287 => recoveries::survivor_is_damaged("log").await,
         387 => recoveries::kept_replica_changes().await,
         487 => recoveries::plan_is_repeated().await,
-        587 => recoveries::only_voter_is_set_back(0).await,
-        687 => recoveries::only_voter_is_set_back(1).await,
-        787 => recoveries::only_voter_loses_the_other_member().await,
-        887 => recoveries::only_voter_waits_for_a_moved_member().await,
+        587 => only_voters::only_voter_is_set_back(0).await,
+        687 => only_voters::only_voter_is_set_back(1).await,
+        787 => only_voters::only_voter_loses_the_other_member().await,
+        887 => only_voters::only_voter_waits_for_a_moved_member().await,
+        987 => only_voters::only_voter_knows_a_stale_member().await,
         197 => recoveries::recovery_leaves_unused_numbers().await,
         297 => times_alone::after_a_shrink().await,
         397 => times_alone::after_a_recovery().await,

@@ -1,8 +1,7 @@
 //! Clusters are recovered from several survivors.
 
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::path::Path;
 
 use everstep_cluster::{Recovery, RecoveryPlan};
 use everstep_storage::identity::Note;
@@ -17,13 +16,13 @@ use super::mishaps::backup_catches_up;
 use crate::checks;
 use crate::faults::{self, Fault};
 use crate::load::{self, Load};
-use crate::machines::{self, Order};
-use crate::operator::{bring_up, eventually, seconds, serving, status, within};
+use crate::machines::{self, image_of, Order};
+use crate::operator::{bring_up, eventually, seconds, serving, within};
 use crate::site::{address, Site, PEER_PORT};
 use crate::workers::client;
 use crate::world::{self, pick, require};
 
-fn open_for_recovery(site: &Site, node: u64) -> Recovery {
+pub(super) fn open_for_recovery(site: &Site, node: u64) -> Recovery {
     Recovery::open(&machines::data_dir(node), node, &site.config(node).cluster_id).expect("it is stopped")
 }
 
@@ -31,13 +30,13 @@ fn survey_all(site: &Site) -> Vec<Survey> {
     site.nodes.iter().map(|&node| open_for_recovery(site, node).survey().clone()).collect()
 }
 
-fn plan_of_all(site: &Site) -> RecoveryPlan {
+pub(super) fn plan_of_all(site: &Site) -> RecoveryPlan {
     let surveys = survey_all(site);
     open_for_recovery(site, site.nodes[0]).plan(surveys).expect("each slot has a replica left")
 }
 
 /// Recovers a cluster from all its nodes, and returns their surveys.
-fn recover_all(site: &Site) -> Vec<Survey> {
+pub(super) fn recover_all(site: &Site) -> Vec<Survey> {
     let surveys = survey_all(site);
     for recovery in site.nodes.iter().map(|&node| open_for_recovery(site, node)) {
         let plan = recovery.plan(surveys.clone()).expect("each slot has a replica left");
@@ -73,7 +72,7 @@ pub async fn survivors_move() {
 }
 
 /// Stores a large payload on three nodes, stops them, and loses the last one. Leaves images of the others from before the payload.
-async fn two_survivors(stop: fn(u64) -> Fault) -> Site {
+pub(super) async fn two_survivors(stop: fn(u64) -> Fault) -> Site {
     let mut site = Site::new(1..=3, None).with_one_shard();
     bring_up(&site).await;
     (1..=2).for_each(|node| machines::copy_at_rest(&machines::data_dir(node), &image_of(node)));
@@ -91,10 +90,6 @@ async fn two_survivors(stop: fn(u64) -> Fault) -> Site {
     site.nodes.pop();
     site.forget_founders();
     site
-}
-
-fn image_of(node: u64) -> PathBuf {
-    machines::data_dir(node).with_extension("image")
 }
 
 fn damage_payload(folder: &Path) {
@@ -166,101 +161,6 @@ pub async fn plan_is_repeated() {
     seconds(5).await;
     let exit = machines::exit_of(chosen).unwrap_or_default();
     require(exit.contains("since its survey"), "safety", || format!("n{chosen} has recovered again: {exit}"));
-}
-
-/// Returns two stopped survivors, and the one that is the only voter of `shard`. That one was killed just after its recovery, has an
-/// image from then, and has since acknowledged the order `once` together with the other.
-async fn image_of_an_only_voter(shard: u32) -> (Site, u64) {
-    let site = two_survivors(Fault::Killed).await;
-    let chosen = plan_of_all(&site).kept[&shard].node;
-    recover_all(&site);
-    site.start(3 - chosen).await;
-    machines::order(chosen, Order::Start(site.config(chosen).into())).await;
-    while Note::Recovery.read(&machines::data_dir(chosen)).expect("it is read").is_some_and(|plan| !plan.is_empty()) {
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
-    faults::inject([Fault::Killed(chosen)]).await;
-    faults::heal();
-    machines::copy(&machines::data_dir(chosen), &image_of(chosen));
-    site.start_all().await;
-    eventually(60, "progress", async || {
-        let shards = status(chosen).await?.shards;
-        shards.iter().all(|shard| shard.voters.len() == 2).then_some(()).ok_or("a shard has one voter".into())
-    })
-    .await;
-    eventually(60, "progress", async || start_once(chosen, "first").await.map_err(|error| error.to_string())).await;
-    seconds(1).await;
-    faults::inject([1, 2].map(Fault::PoweredOff)).await;
-    faults::heal();
-    (site, chosen)
-}
-
-async fn start_once(node: u64, request_id: &str) -> Result<(), tonic::Status> {
-    let request = StartWorkflowExecutionRequest { request_id: request_id.into(), ..load::order("once", "nobody") };
-    within(1, client(node).start_workflow_execution(request)).await.map(drop)
-}
-
-/// A shard's only voter returns to its image from then, while the other node is down. The newest image is then put back.
-pub async fn only_voter_is_set_back(shard: u32) {
-    let (site, chosen) = image_of_an_only_voter(shard).await;
-    let (directory, newest) = (machines::data_dir(chosen), machines::data_dir(chosen).with_extension("newest"));
-    machines::copy(&directory, &newest);
-    machines::copy(&image_of(chosen), &directory);
-    for node in [chosen, 3 - chosen, chosen] {
-        world::with(|world| world.machine(node).exit.take());
-        site.start(node).await;
-        for _ in 0..50 {
-            require(start_once(chosen, "second").await.is_err(), "safety", || "an order has started twice".into());
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-    }
-    let exit = world::with(|world| world.machine(chosen).exit.take()).unwrap_or_default();
-    require(exit.contains(&format!("has later entries of shard {shard}")), "safety", || format!("n{chosen}: {exit}"));
-    machines::copy(&newest, &directory);
-    site.start_all().await;
-    eventually(60, "progress", async || match start_once(chosen, "second").await {
-        Err(error) if error.code() == tonic::Code::AlreadyExists => Ok(()),
-        other => Err(format!("a second start gets {other:?}")),
-    })
-    .await;
-}
-
-/// Returns a stopped cluster whose first node is still the only voter, because it could not call the node that has joined it.
-async fn interrupted_join() -> Site {
-    let mut site = Site::new(1..=1, None).with_one_shard();
-    bring_up(&site).await;
-    faults::inject([Fault::Link(1, 2, faults::LinkFault::Firewall)]).await;
-    site.nodes.push(2);
-    site.start(2).await;
-    seconds(6).await;
-    faults::inject([1, 2].map(Fault::Killed)).await;
-    faults::heal();
-    site
-}
-
-/// The member for which an only voter waits returns at another address.
-pub async fn only_voter_waits_for_a_moved_member() {
-    let site = interrupted_join().await;
-    let mut config = site.config(2);
-    config.listen.peer.set_port(PEER_PORT + 1);
-    site.start(1).await;
-    machines::order(2, Order::Start(config.into())).await;
-    eventually(60, "progress", async || start_once(2, "first").await.map_err(|error| error.to_string())).await;
-}
-
-/// The member for which an only voter waits is lost for good.
-pub async fn only_voter_loses_the_other_member() {
-    let mut site = interrupted_join().await;
-    site.nodes.pop();
-    site.start(1).await;
-    seconds(8).await;
-    require(serving(&[1]).await.is_empty(), "safety", || "n1 serves without an answer from n2".into());
-    faults::inject([Fault::Terminated(1)]).await;
-    faults::heal();
-    let recovery = open_for_recovery(&site, 1);
-    recovery.plan(Vec::new()).and_then(|plan| recovery.run(plan)).expect("it has all shards");
-    site.start(1).await;
-    eventually(60, "progress", async || start_once(1, "first").await.map_err(|error| error.to_string())).await;
 }
 
 pub async fn recovered_from_several_nodes(are_pods: bool) {

@@ -1,8 +1,6 @@
 //! A node's data directory returns to a time when it knew of no other member, and all other nodes are down. Only its member file
 //! can stop it.
 
-use std::path::PathBuf;
-
 use everstep_backup::RestoreOptions;
 use everstep_cluster::Recovery;
 
@@ -10,14 +8,10 @@ use super::growth::add_nodes;
 use super::mishaps::backup_catches_up;
 use super::{failover, last_replicas};
 use crate::faults::{self, Fault};
-use crate::machines::{self, data_dir, exit_of};
+use crate::machines::{self, data_dir, exit_of, image_of};
 use crate::operator::{bring_up, eventually, seconds, status};
 use crate::site::Site;
 use crate::world::{self, require};
-
-fn image_of(node: u64) -> PathBuf {
-    data_dir(node).with_extension("image")
-}
 
 fn take_image(node: u64) {
     machines::copy_at_rest(&data_dir(node), &image_of(node));
