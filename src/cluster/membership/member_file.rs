@@ -5,7 +5,7 @@
 //!
 //! An image from a time alone knows of no member to ask, whatever the configuration. So every node that may have been alone
 //! keeps the file. The file and a note in the directory both count the steps of growth: each node that has joined, and each
-//! shard that has gained voters.
+//! shard that has gained voters. The file also names the node's earlier clusters, whose images would pass for a new recovery or restore.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
@@ -23,7 +23,7 @@ use super::{origin, Rows};
 use crate::{Server, SYSTEM_SHARD};
 
 const RETRY_DELAY: Duration = Duration::from_secs(10);
-const RECOVERED: &str = "This node was recovered from a cluster with other members.";
+const EARLIER_CLUSTERS_MAX: usize = 32;
 
 /// Fails if the node has the file, and its data is gone or older. With `join` or `peers`, an empty directory asks the others.
 pub(super) fn check(server: &Server, path: &Path, is_only_voter: bool) -> Result<(), BootstrapError> {
@@ -32,9 +32,9 @@ pub(super) fn check(server: &Server, path: &Path, is_only_voter: bool) -> Result
     let Some(text) = text else { return Ok(()) };
     let steps = noted_steps(server)?;
     let is_whole = match describe(server) {
-        Some(own) => match text.strip_prefix(&own) {
+        Some(own) => match text.lines().next().and_then(|line| line.strip_prefix(&own)) {
             Some(of_file) => of_file.parse().is_ok_and(|of_file| steps >= of_file),
-            None => text == RECOVERED || is_inherited || !is_only_voter,
+            None => is_inherited || !is_only_voter,
         },
         None => !server.metadata.names_no_member,
     };
@@ -69,7 +69,7 @@ fn noted_steps(server: &Server) -> Result<usize, StoreError> {
 /// Returns the file's text before its number. It differs for a restored or recovered cluster, and for the directory of a new member.
 fn describe(server: &Server) -> Option<String> {
     let (uuid, incarnation) = (server.directory.uuid()?, hex::encode(&server.metadata.incarnation));
-    Some(format!("The data directory {incarnation} belongs to the cluster {uuid}, which has other members. Step "))
+    Some(format!("The data directory {incarnation} belongs to the cluster {uuid}, at its step of growth "))
 }
 
 fn steps_of_growth(rows: &Rows, this_node: u64) -> usize {
@@ -99,16 +99,16 @@ pub(super) async fn keep(server: Arc<Server>, path: PathBuf) {
         let rows = server.directory.rows();
         let has_others = rows.nodes.iter().any(|node| *node != this_node);
         steps = if has_others || recorded.is_none() { steps.max(steps_of_growth(&rows, this_node)) } else { 0 };
-        let grown = describe(&server).filter(|_| has_others).map(|text| format!("{text}{steps}"));
+        let step = if has_others { steps } else { 0 };
         let is_recovered = server.directory.cluster().is_some_and(|cluster| cluster.recovered != 0);
-        let wanted = grown.or_else(|| is_recovered.then(|| RECOVERED.into()));
+        let wanted = describe(&server).filter(|_| has_others || is_recovered).map(|text| format!("{text}{step}"));
         if wanted == recorded {
             server.lacks_member_file.store(false, Ordering::Relaxed);
             changed.changed().await.expect("the server has the sender");
             continue;
         }
         let (data_dir, path, text) = (server.data_dir().to_owned(), path.clone(), wanted.clone());
-        if let Ok(Err(error)) = blocking::spawn(move || record(&data_dir, &path, text, steps)).await {
+        if let Ok(Err(error)) = blocking::spawn(move || record(&data_dir, &path, text, step)).await {
             if !server.lacks_member_file.swap(true, Ordering::Relaxed) {
                 tracing::warn!(%error, "cannot write the member file: choose another with --member-file");
             }
@@ -119,12 +119,23 @@ pub(super) async fn keep(server: Arc<Server>, path: PathBuf) {
     }
 }
 
-/// Writes or deletes the file. It never has more steps than the note.
-fn record(data_dir: &Path, path: &Path, text: Option<String>, steps: usize) -> Result<(), StoreError> {
-    if text.as_ref().is_none_or(|text| text == RECOVERED) {
+/// Gives the file this first line, or deletes it. It never has more steps than the note.
+fn record(data_dir: &Path, path: &Path, line: Option<String>, steps: usize) -> Result<(), StoreError> {
+    let before = identity::read_marker(path)?.unwrap_or_default();
+    let text = line.map(|line| with_earlier_clusters(line, &before));
+    if steps == 0 {
         identity::set_marker(path, text.as_deref())?;
         return Note::Grown.write(data_dir, "0");
     }
     Note::Grown.write(data_dir, &steps.to_string())?;
     identity::set_marker(path, text.as_deref())
+}
+
+fn with_earlier_clusters(line: String, before: &str) -> String {
+    let uuids = before.split([' ', ',', '\n']).filter(|word| word.parse::<uuid::fmt::Hyphenated>().is_ok());
+    let earlier = Vec::from_iter(uuids.filter(|uuid| !line.contains(uuid)).take(EARLIER_CLUSTERS_MAX));
+    match earlier.is_empty() {
+        true => line,
+        false => format!("{line}\nEarlier clusters: {}", earlier.join(" ")),
+    }
 }

@@ -121,7 +121,7 @@ fn an_only_voter_waits_for_a_member_until_it_answers_or_is_given_up() {
 
 #[test]
 fn an_image_from_a_time_alone_is_refused() {
-    for seed in ["1000297", "1000397", "1000497", "1000597"] {
+    for seed in ["1000297", "1000397", "1000497", "1000597", "1000697", "1000797"] {
         passes(&[seed], "faults");
     }
 }

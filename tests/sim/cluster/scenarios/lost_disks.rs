@@ -222,7 +222,9 @@ async fn first_node_refuses_its_image() {
     }
     faults::heal();
     seconds(5).await;
-    require(exit_of(1).is_some_and(|why| why.contains("an image")), "safety", || format!("n1 says {:?}", exit_of(1)));
+    require(exit_of(1).is_some_and(|why| why.contains("an image") || why.contains("an older image")), "safety", || {
+        format!("n1 says {:?}", exit_of(1))
+    });
     world::count("refused starts");
 }
 

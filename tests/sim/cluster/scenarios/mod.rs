@@ -166,6 +166,7 @@ async fn of_recoveries(seed: u64) {
         397 => times_alone::after_a_recovery().await,
         497 => times_alone::after_a_restore().await,
         597 => times_alone::after_a_removal().await,
+        697 | 797 => times_alone::before_a_recovery(seed % 1000 == 797).await,
         _ if seed % 100 == 87 => recoveries::survivors_move().await,
         _ if seed % 100 == 97 => recoveries::recovery_undoes_a_split().await,
         _ => recoveries::recovered_from_several_nodes(seed % 20 == 7).await,

@@ -2,10 +2,10 @@
 //! can stop it.
 
 use everstep_backup::RestoreOptions;
-use everstep_cluster::Recovery;
 
 use super::growth::add_nodes;
 use super::mishaps::backup_catches_up;
+use super::recoveries::open_for_recovery;
 use super::{failover, last_replicas};
 use crate::faults::{self, Fault};
 use crate::machines::{self, data_dir, exit_of, image_of};
@@ -32,6 +32,12 @@ async fn until_all_vote(site: &Site) {
 async fn power_off(site: &Site) {
     faults::inject(site.running().into_iter().map(Fault::PoweredOff)).await;
     faults::heal();
+}
+
+async fn recover_first_node(site: &Site) {
+    power_off(site).await;
+    let recovery = open_for_recovery(site, 1);
+    recovery.plan(Vec::new()).and_then(|plan| recovery.run(plan)).expect("it has all shards");
 }
 
 async fn image_is_refused(site: &Site, node: u64) {
@@ -62,13 +68,33 @@ pub async fn after_a_recovery() {
     bring_up(&site).await;
     add_nodes(&mut site, 1).await;
     until_all_vote(&site).await;
-    power_off(&site).await;
-    let recovery = Recovery::open(&data_dir(1), 1, &site.config(1).cluster_id).expect("it is stopped");
-    recovery.plan(Vec::new()).and_then(|plan| recovery.run(plan)).expect("it has all shards");
+    recover_first_node(&site).await;
     take_image(1);
     site.forget_founders();
     site.nodes = vec![1, 3];
     until_all_vote(&site).await;
+    image_is_refused(&site, 1).await;
+}
+
+/// The cluster of the image has grown, and was then recovered. With `is_recovered`, the image is from before its first start after an
+/// earlier recovery.
+pub async fn before_a_recovery(is_recovered: bool) {
+    let mut site = Site::new(1..=1, None).with_one_shard();
+    bring_up(&site).await;
+    if is_recovered {
+        recover_first_node(&site).await;
+    }
+    power_off(&site).await;
+    take_image(1);
+    add_nodes(&mut site, 1).await;
+    until_all_vote(&site).await;
+    recover_first_node(&site).await;
+    site.nodes.pop();
+    until_all_vote(&site).await;
+    if is_recovered {
+        add_nodes(&mut site, 1).await;
+        until_all_vote(&site).await;
+    }
     image_is_refused(&site, 1).await;
 }
 
