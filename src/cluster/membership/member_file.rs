@@ -1,11 +1,12 @@
 //! Keeps a node from which a cluster has grown from running a second one after its data directory was lost or set back.
 //!
-//! If its configuration names no other node, it looks like a new installation with an empty directory. While its cluster has other
+//! If its configuration names no other node, it looks like a new installation with an empty directory. Once its cluster has other
 //! members, it therefore keeps a file outside that directory. So does a recovered node, whose former cluster may run.
 //!
 //! An image from a time alone knows of no member to ask, whatever the configuration. So every node that may have been alone
 //! keeps the file. The file and a note in the directory both count the steps of growth: each node that has joined, and each
-//! shard that has gained voters. The file also names the node's earlier clusters, whose images would pass for a new recovery or restore.
+//! shard that has gained voters. The file keeps the lines of the node's earlier clusters, whose images would otherwise pass for a new
+//! recovery or restore.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
@@ -16,6 +17,7 @@ use everstep_base::blocking;
 use everstep_base::simulation::{self, Safeguard};
 use everstep_storage::identity::{self, Note};
 use everstep_storage::StoreError;
+use statemachine::split::layout::SHARDS_MAX;
 use tokio::time::sleep;
 
 use super::bootstrap::BootstrapError;
@@ -23,7 +25,7 @@ use super::{origin, Rows};
 use crate::{Server, SYSTEM_SHARD};
 
 const RETRY_DELAY: Duration = Duration::from_secs(10);
-const EARLIER_CLUSTERS_MAX: usize = 32;
+const LINES_MAX: usize = 32;
 
 /// Fails if the node has the file, and its data is gone or older. With `join` or `peers`, an empty directory asks the others.
 pub(super) fn check(server: &Server, path: &Path, is_only_voter: bool) -> Result<(), BootstrapError> {
@@ -32,10 +34,11 @@ pub(super) fn check(server: &Server, path: &Path, is_only_voter: bool) -> Result
     let Some(text) = text else { return Ok(()) };
     let steps = noted_steps(server)?;
     let is_whole = match describe(server) {
-        Some(own) => match text.lines().next().and_then(|line| line.strip_prefix(&own)) {
-            Some(of_file) => of_file.parse().is_ok_and(|of_file| steps >= of_file),
-            None => is_inherited || !is_only_voter,
-        },
+        Some(own) => {
+            let mut of_file = text.lines().filter_map(|line| line.strip_prefix(&own));
+            let has_all_steps = of_file.all(|of_file| of_file.parse().is_ok_and(|of_file| steps >= of_file));
+            has_all_steps && (text.starts_with(&own) || is_inherited || !is_only_voter)
+        }
         None => !server.metadata.names_no_member,
     };
     if is_whole || simulation::omits(Safeguard::FoundersRecord) {
@@ -66,16 +69,17 @@ fn noted_steps(server: &Server) -> Result<usize, StoreError> {
     Ok(Note::Grown.read(server.data_dir())?.and_then(|text| text.parse().ok()).unwrap_or_default())
 }
 
-/// Returns the file's text before its number. It differs for a restored or recovered cluster, and for the directory of a new member.
+/// Returns the text of this directory's line, before its number. It differs for a restored or recovered cluster, and for the directory of a new member.
 fn describe(server: &Server) -> Option<String> {
     let (uuid, incarnation) = (server.directory.uuid()?, hex::encode(&server.metadata.incarnation));
     Some(format!("The data directory {incarnation} belongs to the cluster {uuid}, at its step of growth "))
 }
 
+/// A join outweighs all shards, so that it counts also after the cluster has shrunk.
 fn steps_of_growth(rows: &Rows, this_node: u64) -> usize {
     let joined = rows.members.values().filter(|member| member.node_id != this_node && !member.incarnation.is_empty());
     let shared = rows.placements.values().filter(|place| rows.is_settled(place.shard) && place.voters.len() > 1);
-    1 + joined.count() + shared.count()
+    1 + joined.count() * (SHARDS_MAX as usize + 2) + shared.count()
 }
 
 /// Returns whether this node may have had a time alone. A recovered or restored cluster has no founders.
@@ -93,49 +97,33 @@ pub(super) async fn keep(server: Arc<Server>, path: PathBuf) {
     while !origin::has_current_rows(&server) || !(exists || may_have_been_alone(&server)) {
         changed.changed().await.expect("the server has the sender");
     }
-    // After a crash the rows may be older than the file, so only a node that has seen the others leave deletes it.
+    let own = describe(&server).expect("the rows have the cluster's UUID");
     let (mut steps, mut recorded) = (noted_steps(&server).unwrap_or_default(), None);
     loop {
         let rows = server.directory.rows();
-        let has_others = rows.nodes.iter().any(|node| *node != this_node);
-        steps = if has_others || recorded.is_none() { steps.max(steps_of_growth(&rows, this_node)) } else { 0 };
-        let step = if has_others { steps } else { 0 };
+        steps = steps.max(steps_of_growth(&rows, this_node));
         let is_recovered = server.directory.cluster().is_some_and(|cluster| cluster.recovered != 0);
-        let wanted = describe(&server).filter(|_| has_others || is_recovered).map(|text| format!("{text}{step}"));
-        if wanted == recorded {
+        if recorded == Some(steps) || !(is_recovered || rows.nodes.iter().any(|node| *node != this_node)) {
             server.lacks_member_file.store(false, Ordering::Relaxed);
             changed.changed().await.expect("the server has the sender");
             continue;
         }
-        let (data_dir, path, text) = (server.data_dir().to_owned(), path.clone(), wanted.clone());
-        if let Ok(Err(error)) = blocking::spawn(move || record(&data_dir, &path, text, step)).await {
+        let (data_dir, path, own) = (server.data_dir().to_owned(), path.clone(), own.clone());
+        if let Ok(Err(error)) = blocking::spawn(move || record(&data_dir, &path, &own, steps)).await {
             if !server.lacks_member_file.swap(true, Ordering::Relaxed) {
                 tracing::warn!(%error, "cannot write the member file: choose another with --member-file");
             }
             sleep(RETRY_DELAY).await;
         } else {
-            recorded = wanted;
+            recorded = Some(steps);
         }
     }
 }
 
-/// Gives the file this first line, or deletes it. It never has more steps than the note.
-fn record(data_dir: &Path, path: &Path, line: Option<String>, steps: usize) -> Result<(), StoreError> {
-    let before = identity::read_marker(path)?.unwrap_or_default();
-    let text = line.map(|line| with_earlier_clusters(line, &before));
-    if steps == 0 {
-        identity::set_marker(path, text.as_deref())?;
-        return Note::Grown.write(data_dir, "0");
-    }
+/// Makes this directory's line the first one. It never has more steps than the note.
+fn record(data_dir: &Path, path: &Path, own: &str, steps: usize) -> Result<(), StoreError> {
     Note::Grown.write(data_dir, &steps.to_string())?;
-    identity::set_marker(path, text.as_deref())
-}
-
-fn with_earlier_clusters(line: String, before: &str) -> String {
-    let uuids = before.split([' ', ',', '\n']).filter(|word| word.parse::<uuid::fmt::Hyphenated>().is_ok());
-    let earlier = Vec::from_iter(uuids.filter(|uuid| !line.contains(uuid)).take(EARLIER_CLUSTERS_MAX));
-    match earlier.is_empty() {
-        true => line,
-        false => format!("{line}\nEarlier clusters: {}", earlier.join(" ")),
-    }
+    let (first, before) = (format!("{own}{steps}"), identity::read_marker(path)?.unwrap_or_default());
+    let lines = [first.as_str()].into_iter().chain(before.lines().filter(|line| !line.starts_with(own)));
+    identity::set_marker(path, Some(&Vec::from_iter(lines.take(LINES_MAX)).join("\n")))
 }

@@ -98,6 +98,21 @@ pub async fn before_a_recovery(is_recovered: bool) {
     image_is_refused(&site, 1).await;
 }
 
+/// The image is from before a node joined its cluster, which was recovered later. It has other voters, who may be as old.
+pub async fn before_a_join_and_a_recovery() {
+    let mut site = Site::new(1..=1, None).with_one_shard();
+    bring_up(&site).await;
+    for _ in 0..2 {
+        take_image(1);
+        add_nodes(&mut site, 1).await;
+        until_all_vote(&site).await;
+    }
+    recover_first_node(&site).await;
+    site.nodes.truncate(1);
+    until_all_vote(&site).await;
+    image_is_refused(&site, 1).await;
+}
+
 /// The image is from before the restored node's first start.
 pub async fn after_a_restore() {
     let site = Site::new(1..=1, Some(1)).with_one_shard();
@@ -112,15 +127,15 @@ pub async fn after_a_restore() {
     image_is_refused(&restored, 101).await;
 }
 
-/// The first node was removed, and one other is left.
-pub async fn after_a_removal() {
+/// A second node has joined the first one, and one of them was removed.
+pub async fn after_a_removal(removed: u64) {
     let mut site = Site::new(1..=1, None).with_one_shard();
     bring_up(&site).await;
     power_off(&site).await;
     take_image(1);
     add_nodes(&mut site, 1).await;
     until_all_vote(&site).await;
-    last_replicas::remove(2, 1).await;
+    last_replicas::remove(3 - removed, removed).await;
     seconds(10).await;
     image_is_refused(&site, 1).await;
 }
