@@ -8,8 +8,9 @@ use anyhow::{anyhow, bail, ensure, Context};
 use bytes::Bytes;
 use everstep_base::config::Config;
 use everstep_base::simulation::{self, Safeguard};
-use everstep_base::{blocking, boxed};
+use everstep_base::{blocking, boxed, clock};
 use everstep_raft::{Command, Rebuild, StoppedNode};
+use everstep_storage::identity::Note;
 use everstep_storage::{RestoringDirectory, StorageConfig};
 use proto::Message;
 use statemachine::access::RECOVERED;
@@ -119,6 +120,7 @@ pub async fn restore(storage: &Storage, options: RestoreOptions<'_>, config: &Co
     refuse_successor(successor.as_ref().ok().cloned().flatten().filter(|_| resumes))?;
     blocking::in_place(|| {
         node.close();
+        Note::Rebuilt.write(&config.data_dir, &clock::now().to_string())?;
         directory.finish()
     })?;
     Ok(Restored { moment, cluster_id: cluster.cluster_id, uuid: cluster.uuid, damaged, successor, recorded })

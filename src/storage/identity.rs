@@ -39,8 +39,8 @@ pub enum Note {
     Join,
     /// How far the cluster of this single founder has grown.
     Grown,
-    /// The member file as a recovered or restored directory found it at its first start.
-    InheritedMemberFile,
+    /// When a recovery or a restore made this directory that of a new cluster, in nanoseconds since the epoch.
+    Rebuilt,
     /// The request id of the `everstep init` that has restored this directory.
     RestoredBy,
     /// When this node and the others have run.
@@ -67,7 +67,7 @@ impl Note {
         Self::Called,
         Self::Join,
         Self::Grown,
-        Self::InheritedMemberFile,
+        Self::Rebuilt,
         Self::RestoredBy,
         Self::Uptime,
         Self::Recovery,
@@ -88,7 +88,7 @@ impl Note {
             Self::Called => "called",
             Self::Join => "join",
             Self::Grown => "grown",
-            Self::InheritedMemberFile => "inherited-member-file",
+            Self::Rebuilt => "rebuilt",
             Self::RestoredBy => "restored-by",
             Self::Uptime => "uptime",
             Self::Recovery => "recovery",

@@ -9,6 +9,7 @@
 //! recovery or restore.
 
 use std::path::{Path, PathBuf};
+use std::str::FromStr;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,19 +26,18 @@ use super::{origin, Rows};
 use crate::{Server, SYSTEM_SHARD};
 
 const RETRY_DELAY: Duration = Duration::from_secs(10);
-const LINES_MAX: usize = 32;
+const EARLIER_LINES_MAX: usize = 32;
+const LAST_START: &str = "Last start, in nanoseconds since the epoch: ";
 
 /// Fails if the node has the file, and its data is gone or older. With `join` or `peers`, an empty directory asks the others.
 pub(super) fn check(server: &Server, path: &Path, is_only_voter: bool) -> Result<(), BootstrapError> {
-    let text = identity::read_marker(path)?;
-    let is_inherited = is_inherited(server, text.as_deref().unwrap_or_default())?;
-    let Some(text) = text else { return Ok(()) };
-    let steps = noted_steps(server)?;
+    let Some(text) = identity::read_marker(path)? else { return Ok(()) };
+    let steps: usize = noted(server, Note::Grown)?.unwrap_or_default();
     let is_whole = match describe(server) {
         Some(own) => {
             let mut of_file = text.lines().filter_map(|line| line.strip_prefix(&own));
             let has_all_steps = of_file.all(|of_file| of_file.parse().is_ok_and(|of_file| steps >= of_file));
-            has_all_steps && (text.starts_with(&own) || is_inherited || !is_only_voter)
+            has_all_steps && (text.starts_with(&own) || !is_only_voter || is_rebuilt_since(server, &text)?)
         }
         None => !server.metadata.names_no_member,
     };
@@ -45,28 +45,21 @@ pub(super) fn check(server: &Server, path: &Path, is_only_voter: bool) -> Result
         return Ok(());
     }
     Err(BootstrapError::Refused(format!(
-        "this node was a member of a cluster with other nodes, but its data directory is empty or an older image: check \
-         data_dir, or start with another node_id, a new data_dir and `join`. If that cluster is gone for good, delete {}",
+        "this node was a member of a cluster with other nodes, but its data directory is empty or an older image, \
+         or of an abandoned recovery or restore: check data_dir, or start with another node_id, a new data_dir and `join`. If that cluster is gone for good, delete {}",
         path.display()
     )))
 }
 
-/// Returns whether the file is as a recovered or restored directory found it at its first start. Such a cluster has no founders, and
-/// a new UUID that no earlier file can name.
-fn is_inherited(server: &Server, text: &str) -> Result<bool, StoreError> {
-    let origin = server.directory.peers.identity().origin();
-    let Some(uuid) = origin.uuid.as_ref().filter(|uuid| origin.founders.is_empty() && !text.contains(*uuid)) else {
-        return Ok(false);
-    };
-    let found = format!("{uuid}:{text}");
-    match Note::InheritedMemberFile.read(server.data_dir())?.filter(|first| first.starts_with(uuid.as_str())) {
-        Some(first) => Ok(first == found),
-        None => Note::InheritedMemberFile.write(server.data_dir(), &found).map(|()| true),
-    }
+/// Returns whether a recovery or a restore has made the directory since the last start that the file records.
+fn is_rebuilt_since(server: &Server, text: &str) -> Result<bool, StoreError> {
+    let last_start = text.lines().find_map(|line| line.strip_prefix(LAST_START)?.parse::<i64>().ok());
+    let is_named = server.directory.uuid().is_some_and(|uuid| text.contains(&uuid));
+    Ok(!is_named && noted(server, Note::Rebuilt)? > last_start)
 }
 
-fn noted_steps(server: &Server) -> Result<usize, StoreError> {
-    Ok(Note::Grown.read(server.data_dir())?.and_then(|text| text.parse().ok()).unwrap_or_default())
+fn noted<T: FromStr>(server: &Server, note: Note) -> Result<Option<T>, StoreError> {
+    Ok(note.read(server.data_dir())?.and_then(|text| text.parse().ok()))
 }
 
 /// Returns the text of this directory's line, before its number. It differs for a restored or recovered cluster, and for the directory of a new member.
@@ -98,18 +91,19 @@ pub(super) async fn keep(server: Arc<Server>, path: PathBuf) {
         changed.changed().await.expect("the server has the sender");
     }
     let own = describe(&server).expect("the rows have the cluster's UUID");
-    let (mut steps, mut recorded) = (noted_steps(&server).unwrap_or_default(), None);
+    let (mut steps, mut recorded) = (noted(&server, Note::Grown).ok().flatten().unwrap_or(0_usize), None);
     loop {
         let rows = server.directory.rows();
         steps = steps.max(steps_of_growth(&rows, this_node));
         let is_recovered = server.directory.cluster().is_some_and(|cluster| cluster.recovered != 0);
-        if recorded == Some(steps) || !(is_recovered || rows.nodes.iter().any(|node| *node != this_node)) {
+        if recorded == Some(steps) || !(exists || is_recovered || rows.nodes.iter().any(|node| *node != this_node)) {
             server.lacks_member_file.store(false, Ordering::Relaxed);
             changed.changed().await.expect("the server has the sender");
             continue;
         }
-        let (data_dir, path, own) = (server.data_dir().to_owned(), path.clone(), own.clone());
-        if let Ok(Err(error)) = blocking::spawn(move || record(&data_dir, &path, &own, steps)).await {
+        let (data_dir, path, own, started) =
+            (server.data_dir().to_owned(), path.clone(), own.clone(), server.metadata.started);
+        if let Ok(Err(error)) = blocking::spawn(move || record(&data_dir, &path, &own, steps, started)).await {
             if !server.lacks_member_file.swap(true, Ordering::Relaxed) {
                 tracing::warn!(%error, "cannot write the member file: choose another with --member-file");
             }
@@ -121,9 +115,10 @@ pub(super) async fn keep(server: Arc<Server>, path: PathBuf) {
 }
 
 /// Makes this directory's line the first one. It never has more steps than the note.
-fn record(data_dir: &Path, path: &Path, own: &str, steps: usize) -> Result<(), StoreError> {
+fn record(data_dir: &Path, path: &Path, own: &str, steps: usize, started: i64) -> Result<(), StoreError> {
     Note::Grown.write(data_dir, &steps.to_string())?;
-    let (first, before) = (format!("{own}{steps}"), identity::read_marker(path)?.unwrap_or_default());
-    let lines = [first.as_str()].into_iter().chain(before.lines().filter(|line| !line.starts_with(own)));
-    identity::set_marker(path, Some(&Vec::from_iter(lines.take(LINES_MAX)).join("\n")))
+    let before = identity::read_marker(path)?.unwrap_or_default();
+    let earlier = before.lines().filter(|line| !line.starts_with(own) && !line.starts_with(LAST_START));
+    let earlier = String::from_iter(earlier.take(EARLIER_LINES_MAX).map(|line| format!("\n{line}")));
+    identity::set_marker(path, Some(&format!("{own}{steps}\n{LAST_START}{started}{earlier}")))
 }

@@ -161,6 +161,7 @@ impl Recovery {
         uuids.dedup();
         uuids.truncate(RECOVERIES_REMEMBERED);
         identity::Note::RecoveredFrom.write(&self.data_dir, &uuids.join(" "))?;
+        identity::Note::Rebuilt.write(&self.data_dir, &crate::now().to_string())?;
         if plan.survivors.len() > 1 {
             identity::Note::Recovery.write(&self.data_dir, &plan.encode())?;
             // The plan keeps no damaged replica, and the other survivors wait for this node.

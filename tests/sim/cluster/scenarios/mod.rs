@@ -169,6 +169,7 @@ async fn of_recoveries(seed: u64) {
         897 => times_alone::after_a_removal(2).await,
         997 => times_alone::before_a_join_and_a_recovery().await,
         697 | 797 => times_alone::before_a_recovery(seed % 1000 == 797).await,
+        977 => times_alone::of_an_abandoned_recovery().await,
         _ if seed % 100 == 87 => recoveries::survivors_move().await,
         _ if seed % 100 == 97 => recoveries::recovery_undoes_a_split().await,
         _ => recoveries::recovered_from_several_nodes(seed % 20 == 7).await,

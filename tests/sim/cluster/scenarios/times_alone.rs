@@ -113,6 +113,22 @@ pub async fn before_a_join_and_a_recovery() {
     image_is_refused(&site, 1).await;
 }
 
+/// The image was recovered but never started, and the old cluster has gone on.
+pub async fn of_an_abandoned_recovery() {
+    let (mut site, old) = (Site::new(1..=1, None).with_one_shard(), data_dir(1).with_extension("old"));
+    bring_up(&site).await;
+    add_nodes(&mut site, 1).await;
+    until_all_vote(&site).await;
+    power_off(&site).await;
+    machines::copy(&data_dir(1), &old);
+    recover_first_node(&site).await;
+    take_image(1);
+    machines::copy(&old, &data_dir(1));
+    seconds(1).await;
+    until_all_vote(&site).await;
+    image_is_refused(&site, 1).await;
+}
+
 /// The image is from before the restored node's first start.
 pub async fn after_a_restore() {
     let site = Site::new(1..=1, Some(1)).with_one_shard();
