@@ -53,16 +53,19 @@ impl Scrub {
         loop {
             let started = Instant::now();
             // Reading the previous shard may have taken hours, so the shards, leaders and commit indexes are read again.
-            let latest = self.nodes.status().await?;
+            let (latest, mut clients) = match self.look_again().await {
+                // A node that has reported damage stops, and may be the only one that this command can ask.
+                Err(error) if !all_equal => break output.step(&format!("no further shard is compared: {error:#}"))?,
+                looked => looked?,
+            };
             let Some(shard) = latest.shards.iter().find(|shard| !scrubbed.contains(&shard.shard)) else { break };
-            let (nodes, mut clients) =
-                (holders(&latest, shard.shard), BTreeMap::from_iter(self.nodes.all_within(READ_TIMEOUT).await?));
+            let nodes = holders(&latest, shard.shard);
             clients.retain(|node, _| nodes.contains(node));
             // A frozen node costs a timeout, so one that was not read is asked again only once it is up.
             unread.retain(|id| !latest.nodes.iter().any(|node| node.node_id == *id && node.up));
             let found = compare(shard, &clients, &unread).await?;
             let may_repeat = repeats < REPEATS_MAX && found.values().any(Result::is_err) && !differ(&found);
-            if may_repeat && holders(&self.nodes.status().await?, shard.shard) != nodes {
+            if may_repeat && self.nodes.status().await.is_ok_and(|now| holders(&now, shard.shard) != nodes) {
                 repeats += 1;
                 continue;
             }
@@ -83,6 +86,10 @@ impl Scrub {
         };
         output.print(advice, &json!({ "equal": all_equal, "shards": results }))?;
         Ok(all_equal)
+    }
+
+    async fn look_again(&self) -> anyhow::Result<(ClusterStatusResponse, BTreeMap<u64, AdminClient<Channel>>)> {
+        Ok((self.nodes.status().await?, BTreeMap::from_iter(self.nodes.all_within(READ_TIMEOUT).await?)))
     }
 }
 
