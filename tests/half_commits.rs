@@ -109,7 +109,7 @@ async fn events(client: &mut Client, workflow_id: &str) -> Vec<EventType> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_workflow_with_one_activity_needs_four_log_entries() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = testkit::tempdir();
     let (node, mut client) = node(directory.path()).await;
     let first = poll(&client, "default");
     let activity = {
@@ -172,7 +172,7 @@ async fn work_off(client: &Client, open: usize) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn most_backlog_tasks_start_in_the_log_entry_that_completes_another_task() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = testkit::tempdir();
     let (node, mut client) = node(directory.path()).await;
     let mut seen = Vec::new();
     for round in 0..ROUNDS_MAX {
@@ -208,7 +208,7 @@ fn answered(metrics: &PrometheusHandle) -> usize {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_task_started_for_a_poller_that_has_gone_does_not_wait_for_its_timeout() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = testkit::tempdir();
     let metrics = PrometheusBuilder::new().install_recorder().expect("the first recorder");
     let (node, mut client) = node(directory.path()).await;
     // Keep sending and cancelling polls while the workflows start.

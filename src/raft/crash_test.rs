@@ -175,7 +175,7 @@ async fn nothing_acknowledged_is_lost_at_any_failpoint() {
             ("payloads", _) => 8,
             _ => 15,
         };
-        let directory = tempfile::tempdir().expect("a directory");
+        let directory = testkit::tempdir();
         let output = run_child(directory.path(), "child", &format!("{point}=abort({hit})"));
         assert!(!output.status.success(), "{point}: it was not killed\n{}", String::from_utf8_lossy(&output.stdout));
         let acked = acknowledged(&output);
@@ -188,7 +188,7 @@ async fn nothing_acknowledged_is_lost_at_any_failpoint() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failed_sync_stops_the_node_without_acknowledging() {
     for point in ["log.before_sync=eio(15)", "payloads.before_sync=eio(8)"] {
-        let directory = tempfile::tempdir().expect("a directory");
+        let directory = testkit::tempdir();
         let output = run_child(directory.path(), "child", point);
         assert_eq!(output.status.code(), Some(fatal::EXIT_CODE), "{}", String::from_utf8_lossy(&output.stderr));
         let acked = acknowledged(&output);
@@ -228,7 +228,7 @@ fn half_a_batch_child() {
 
 #[test]
 fn rows_and_what_is_applied_are_written_as_one() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = testkit::tempdir();
     let output = run_child(directory.path(), "half_a_batch_child", "apply.before_write=delay(1500)");
     assert!(!output.status.success(), "it was not killed\n{}", String::from_utf8_lossy(&output.stderr));
     let store = store(&directory.path().join("a"));
@@ -255,7 +255,7 @@ fn install_child() {
 #[test]
 fn an_installation_is_all_or_nothing() {
     for point in failpoint::NAMES.iter().filter(|point| point.starts_with("install.")) {
-        let directory = tempfile::tempdir().expect("a directory");
+        let directory = testkit::tempdir();
         let output = run_child(directory.path(), "install_child", &format!("{point}=abort"));
         assert!(!output.status.success(), "{point}: it was not killed");
         let store = store(&directory.path().join("b"));

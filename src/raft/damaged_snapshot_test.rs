@@ -67,7 +67,7 @@ impl PeerDirectory for Nobody {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_with_a_damaged_snapshot_ends_itself_for_good() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = testkit::tempdir();
     let output = Command::new(std::env::current_exe().expect("this test binary"))
         .args(["--exact", "damaged_snapshot_test::child", "--ignored", "--nocapture"])
         .env(CHILD, directory.path())

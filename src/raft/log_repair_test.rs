@@ -59,7 +59,7 @@ async fn starts_and_goes_on(directory: &Path, applied: LogId) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_log_that_ends_before_what_is_applied() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = testkit::tempdir();
     let last = prepare(directory.path()).await;
     let applied = LogId { index: last.index + 7, ..last };
     run_ahead(directory.path(), applied);
@@ -68,7 +68,7 @@ async fn a_log_that_ends_before_what_is_applied() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_log_with_a_tail_that_another_leader_replaced() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = testkit::tempdir();
     let last = prepare(directory.path()).await;
     let applied = LogId { term: last.term + 1, index: last.index - 1, ..last };
     run_ahead(directory.path(), applied);
@@ -78,7 +78,7 @@ async fn a_log_with_a_tail_that_another_leader_replaced() {
 /// With a gap between snapshot and log, this node could not bring a lagging follower up to date.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_log_that_lacks_term_of_the_snapshot() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = testkit::tempdir();
     let last = prepare(directory.path()).await;
     {
         let resources = Resources::new(StorageConfig::default());

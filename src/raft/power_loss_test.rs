@@ -18,7 +18,7 @@ use crate::storage::{LogStore, Resources, StorageConfig, Vote};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_vote_is_on_disk_when_save_vote_returns() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = testkit::tempdir();
     let (live, left) = (directory.path().join("live"), directory.path().join("left"));
     let disk = TestDisk::watch(&live, &directory.path().join("kept"));
     let resources = Resources::new(StorageConfig::default());
@@ -92,7 +92,7 @@ async fn run(groups: &Groups, disk: &TestDisk, directory: &Path) -> Vec<Vec<(Str
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_acknowledged_is_lost_by_power_cuts_between_flushes_and_purges() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = testkit::tempdir();
     let live = directory.path().join("live");
     let disk = TestDisk::watch(&live, &directory.path().join("kept"));
     let groups = open(&live).await;

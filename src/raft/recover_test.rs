@@ -36,7 +36,7 @@ async fn a_sole_surviving_node_leads_with_all_its_data() {
 
 #[test]
 fn the_snapshot_of_a_restored_replica_names_no_other_voter() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let stopped = StoppedNode::open(directory.path(), 5, StorageConfig::default()).expect("it is new");
     stopped.rebuild(SHARD).expect("it is empty").finish().expect("written");
     let (_log, store) = stopped.open_stores(SHARD).expect("it is there");

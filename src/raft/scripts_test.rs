@@ -35,7 +35,7 @@ fn rows(store: &StateStore) -> MemoryKv {
 /// Runs one script. The store is not reopened after lines that propose nothing.
 fn run(path: &Path) {
     let text = fs_err::read_to_string(path).expect("a script");
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = testkit::tempdir();
     let (mut applied, mut reopened) = (0, None);
     script::run_in(Harness::new(Mode::Plain), &text, |harness| {
         if applied == harness.log.len() {

@@ -28,12 +28,12 @@ struct Builder;
 /// Keeps the log's thread and the files alive while the stores are used.
 struct Guard {
     _log: Arc<LogStore>,
-    _directory: tempfile::TempDir,
+    _directory: testkit::TempDir,
 }
 
 impl StoreBuilder<TypeConfig, Log, Machine, Guard> for Builder {
     async fn build(&self) -> Result<(Guard, Log, Machine), StorageError<TypeConfig>> {
-        let directory = tempfile::tempdir().expect("a directory");
+        let directory = testkit::tempdir();
         let resources = Resources::new(StorageConfig::default());
         super::test_kit::close_before_exit(&resources);
         let logs = LogStore::open(&directory.path().join("log"), &resources).expect("the log opens");

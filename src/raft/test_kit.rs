@@ -322,7 +322,7 @@ impl Node {
 }
 
 pub struct Cluster {
-    pub data: tempfile::TempDir,
+    pub data: testkit::TempDir,
     pub proxies: Arc<Proxies>,
     pub nodes: BTreeMap<u64, Node>,
     config: RaftConfig,
@@ -335,7 +335,7 @@ impl Cluster {
 
     /// Starts `count` nodes that form the group, with proxies for up to `most` nodes.
     pub async fn with_room(count: u64, most: u64, config: RaftConfig) -> Self {
-        let (data, proxies) = (tempfile::tempdir().expect("a directory"), Proxies::new(most).await);
+        let (data, proxies) = (testkit::tempdir(), Proxies::new(most).await);
         let mut nodes = BTreeMap::new();
         for id in 1..=count {
             nodes.insert(id, Node::start(id, data.path(), &proxies, config.clone()).await);

@@ -42,7 +42,7 @@ use crate::support::{node, queue, start, start_request, Client};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_task_token_is_refused_in_another_namespace() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |_| {}).await;
     let mut client = Client::new(channel);
     start(&mut client, "default", "w").await;
@@ -63,7 +63,7 @@ async fn a_task_token_is_refused_in_another_namespace() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_multi_operation_cannot_reach_another_namespace() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |_| {}).await;
     let update = UpdateWorkflowExecutionRequest {
         namespace: "other".into(),
@@ -93,7 +93,7 @@ async fn a_multi_operation_cannot_reach_another_namespace() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn streams_need_an_identity() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |config| config.auth.required = true).await;
     let list = MessageRequest::ListServices(String::new());
     let asked = ServerReflectionRequest { message_request: Some(list), ..Default::default() };
@@ -105,7 +105,7 @@ async fn streams_need_an_identity() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_request_size_limit_applies_after_decompression() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |_| {}).await;
     let mut client = Client::new(channel).send_compressed(CompressionEncoding::Gzip);
     let payload = Payload { data: vec![0; 64 << 20].into(), ..Default::default() };
@@ -147,7 +147,7 @@ async fn send(address: SocketAddr, first: Vec<u8>, repeated: impl Fn(u32) -> Vec
 
 #[tokio::test(flavor = "multi_thread")]
 async fn http2_frame_floods_do_not_affect_other_clients() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |_| {}).await;
     let (address, mut client) = (node.api_address(), Client::new(channel));
     let reset = |number: u32| {

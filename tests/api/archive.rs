@@ -14,7 +14,7 @@ use proto::temporal::api::enums::v1::ArchivalState::{self, Disabled, Enabled, Un
 use proto::temporal::api::namespace::v1::NamespaceConfig;
 use proto::temporal::api::workflowservice::v1 as service;
 use proto::Message;
-use tempfile::TempDir;
+use testkit::TempDir;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
@@ -40,7 +40,7 @@ fn files_below(folder: &Path, extension: &str) -> Vec<PathBuf> {
 impl Archived {
     /// Starts a node with one shard, which archives only when it is told to.
     async fn new(change: impl FnOnce(&mut Config)) -> Self {
-        let directory = tempfile::tempdir().expect("a directory");
+        let directory = testkit::tempdir();
         let (_node, channel) = node(&directory.path().join("data"), |config| {
             config.archive.storage = Some(directory.path().join("archive").display().to_string());
             (config.data_shards, config.limits.retention_min) = (1, Duration::ZERO);

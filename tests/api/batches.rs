@@ -76,7 +76,7 @@ async fn signals(client: &mut Client, workflow_id: &str) -> usize {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_job_changes_every_match_once_over_several_pages() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), unthrottled).await;
     let mut client = Client::new(channel);
     for number in 0..230 {
@@ -101,7 +101,7 @@ async fn a_job_changes_every_match_once_over_several_pages() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reset_by_query_takes_the_latest_run_of_each_workflow() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), unthrottled).await;
     let mut client = Client::new(channel);
     // Give each workflow a terminated run and an open run, both with a completed workflow task.
@@ -135,7 +135,7 @@ async fn a_reset_by_query_takes_the_latest_run_of_each_workflow() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn jobs_cancel_and_delete_standalone_activities() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), unthrottled).await;
     let mut client = Client::new(channel);
     start(&mut client, "default", "a0").await;
@@ -194,7 +194,7 @@ async fn count_activities(client: &mut Client, query: &str) -> i64 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_job_obeys_its_rate_limit_and_stops_at_once() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |config| config.batches.running_per_namespace = 1).await;
     let mut client = Client::new(channel);
     for number in 0..9 {
@@ -229,7 +229,7 @@ async fn a_job_obeys_its_rate_limit_and_stops_at_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_requests_are_refused_at_the_start() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |_| {}).await;
     let mut client = Client::new(channel);
     let execution = WorkflowExecution { workflow_id: "w".into(), run_id: String::new() };
@@ -253,7 +253,7 @@ async fn bad_requests_are_refused_at_the_start() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_termination_by_query_takes_paused_workflows() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), unthrottled).await;
     let mut client = Client::new(channel);
     start(&mut client, "default", "running").await;
@@ -302,7 +302,7 @@ async fn is_ended_or_asked_to(client: &mut Client, workflow_id: &str) -> bool {
 
 /// Runs a job that processes one workflow per second, the newest first, while other workflows go on to new runs.
 async fn follows_chains(operation: Operation) {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), unthrottled).await;
     let mut client = Client::new(channel);
     for workflow_id in ["unmatched", "replaced-late", "late", "plain", "replaced-early", "early", "second", "first"] {

@@ -91,7 +91,7 @@ fn get(address: SocketAddr, path: &str, cookie: &str) -> String {
 
 #[test]
 fn config_check_finds_what_would_stop_a_node_or_its_clients() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
+    let folder = testkit::tempdir();
     let folder = folder.path();
     for (name, days_ago) in [("certs", 0), ("other", 0), ("old", 820), ("expired", 830)] {
         certificates(folder, name, days_ago);
@@ -132,7 +132,7 @@ fn config_check_finds_what_would_stop_a_node_or_its_clients() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn certificates_and_keys_are_managed_with_json_and_the_environment() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
+    let folder = testkit::tempdir();
     let tls = |line: &str| json(&mut everstep(folder.path(), &format!("tls {line}")));
     assert_eq!(tls("create certs --nodes 1")["certificates"][1]["key"], "certs/node-1.key");
     assert_eq!(tls("add certs --client payments")["certificates"][0]["name"], "payments");
@@ -164,7 +164,7 @@ async fn certificates_and_keys_are_managed_with_json_and_the_environment() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_expired_certificate_is_logged_with_its_cause_and_only_once() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
+    let folder = testkit::tempdir();
     certificates(folder.path(), "certs", 830);
     let first = Server::start(folder.path(), 1, PEER_TLS);
     first.logs(" serving ").await;
@@ -185,7 +185,7 @@ async fn an_expired_certificate_is_logged_with_its_cause_and_only_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lost_traces_and_refused_logins_are_logged_within_limits() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
+    let folder = testkit::tempdir();
     // A trace collector that speaks HTTP but not OTLP, so every export fails.
     let collector = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let endpoint = format!("http://{}", collector.local_addr().expect("bound"));

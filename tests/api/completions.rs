@@ -14,7 +14,7 @@ use proto::temporal::api::protocol::v1 as protocol;
 use proto::temporal::api::update::v1 as update;
 use proto::temporal::api::worker::v1::{worker_command, CancelActivityCommand};
 use proto::temporal::api::workflowservice::v1::{self as service, RespondWorkflowTaskCompletedRequest as Completion};
-use tempfile::TempDir;
+use testkit::TempDir;
 use tokio::task::JoinHandle;
 use tonic::Code;
 
@@ -23,7 +23,7 @@ use crate::support::{node, queue, start, terminate, until, Client};
 
 /// Starts a node, and on it the workflow `order`.
 async fn started(change: impl FnOnce(&mut Config)) -> (TempDir, Node, Client) {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), change).await;
     let mut client = Client::new(channel);
     start(&mut client, "default", "order").await;

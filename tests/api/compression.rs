@@ -8,7 +8,7 @@ use crate::support::{node, start_request, Client};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn responses_are_gzipped_only_for_clients_that_send_gzip() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |_| {}).await;
     // Like a Java client, this client advertises that it accepts gzip although it does not compress its own requests.
     let mut plain = Client::new(channel).accept_compressed(CompressionEncoding::Gzip);

@@ -32,7 +32,7 @@ async fn poll(client: &mut Client) -> String {
 
 #[tokio::test]
 async fn workflows_of_a_key_run_in_turn_and_say_who_waits() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |_| {}).await;
     let (mut client, mut limits) = (Client::new(channel.clone()), ConcurrencyServiceClient::new(channel));
     limits.update_concurrency(set(1, (0..1000).map(|key| key.to_string()))).await.expect("it is set");

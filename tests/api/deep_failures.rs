@@ -100,7 +100,7 @@ async fn history(client: &mut Client) -> Vec<Event> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_long_chain_of_causes_is_truncated_and_the_shard_keeps_working() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |_| {}).await;
     let mut client = Client::new(channel);
     let start = service::StartWorkflowExecutionRequest { continued_failure: deep(), ..start_request("default", "w") };
@@ -164,7 +164,7 @@ fn message(id: &str, name: String, value: Vec<u8>) -> Message {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_workflow_can_be_reset_after_an_update_failed_with_a_long_chain_of_causes() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |_| {}).await;
     let mut client = Client::new(channel);
     client.start_workflow_execution(start_request("default", "w")).await.expect("it starts");

@@ -114,7 +114,7 @@ async fn delete(client: &mut Client, build_id: &str) -> Result<(), Code> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backlog_moves_to_the_current_version_and_a_batch_drains_the_old_one() {
     const WORKFLOWS: usize = 12;
-    let directory = tempfile::tempdir().expect("a folder");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), impatient).await;
     let mut client = Client::new(channel);
     for number in 0..WORKFLOWS {
@@ -156,7 +156,7 @@ async fn a_backlog_moves_to_the_current_version_and_a_batch_drains_the_old_one()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reset_makes_a_drained_version_draining_again() {
-    let directory = tempfile::tempdir().expect("a folder");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), impatient).await;
     let mut client = Client::new(channel);
     register(&client, &["1", "2"]).await;
@@ -194,7 +194,7 @@ async fn a_reset_makes_a_drained_version_draining_again() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_version_replaces_an_unused_one_when_the_deployment_is_full() {
-    let directory = tempfile::tempdir().expect("a folder");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |config| {
         impatient(config);
         config.deployments.versions = 2;
@@ -215,7 +215,7 @@ async fn a_new_version_replaces_an_unused_one_when_the_deployment_is_full() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_workflow_can_be_pinned_to_a_version_as_soon_as_that_is_described() {
-    let directory = tempfile::tempdir().expect("a folder");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), impatient).await;
     let mut client = Client::new(channel);
     for build_id in ["1", "2", "3", "4", "5", "6", "7", "8"] {
@@ -243,7 +243,7 @@ async fn a_workflow_can_be_pinned_to_a_version_as_soon_as_that_is_described() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_version_stays_while_a_schedule_is_pinned_to_it() {
-    let directory = tempfile::tempdir().expect("a folder");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |config| {
         impatient(config);
         config.deployments.versions = 2;
@@ -280,7 +280,7 @@ async fn a_version_stays_while_a_schedule_is_pinned_to_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_task_queues_of_an_unused_version_make_room_for_new_ones() {
-    let directory = tempfile::tempdir().expect("a folder");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |config| {
         impatient(config);
         config.frontend.poll_timeout = Duration::from_secs(1);
@@ -303,7 +303,7 @@ async fn the_task_queues_of_an_unused_version_make_room_for_new_ones() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_version_with_a_refused_task_queue_is_promoted_only_by_force() {
-    let directory = tempfile::tempdir().expect("a folder");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |config| {
         impatient(config);
         config.deployments.queues_per_version = 1;
@@ -323,7 +323,7 @@ async fn a_version_with_a_refused_task_queue_is_promoted_only_by_force() {
 #[tokio::test(flavor = "multi_thread")]
 #[expect(deprecated, reason = "clients still ask in the older way")]
 async fn a_task_queue_is_described_for_each_selected_version() {
-    let directory = tempfile::tempdir().expect("a folder");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), impatient).await;
     let mut client = Client::new(channel);
     register(&client, &["1", "2"]).await;

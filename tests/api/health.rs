@@ -17,7 +17,7 @@ async fn next(stream: &mut Streaming<HealthCheckResponse>) -> Option<ServingStat
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_health_watch_reports_not_serving_at_shutdown() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |_| {}).await;
     let mut client = HealthClient::new(channel);
     let service = "temporal.api.workflowservice.v1.WorkflowService".to_owned();
@@ -42,7 +42,7 @@ async fn a_health_watch_reports_not_serving_at_shutdown() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_health_check_succeeds_only_for_known_services() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |_| {}).await;
     let mut client = HealthClient::new(channel);
     // A node that has just started may not serve yet, so watch its status until it does.

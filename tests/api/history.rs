@@ -36,7 +36,7 @@ fn batches(response: &GetWorkflowExecutionHistoryResponse) -> Vec<Vec<i64>> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn raw_histories_come_in_batches_page_by_page() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, mut client) = with_raw_history(directory.path()).await;
     start(&mut client, "default", "w").await;
     let open = client.get_workflow_execution_history(request("w")).await.expect("a history").into_inner();

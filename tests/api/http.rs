@@ -14,7 +14,7 @@ use http_body_util::{BodyExt, Full};
 use hyper_util::rt::TokioIo;
 use proto::temporal::api::workflowservice::v1::PollWorkflowTaskQueueRequest;
 use serde_json::{json, Value};
-use tempfile::TempDir;
+use testkit::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -60,7 +60,7 @@ impl Answer {
 }
 
 async fn server(change: impl FnOnce(&mut Config)) -> Server {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |config| {
         config.listen.http = Some("127.0.0.1:0".parse().expect("an address"));
         change(config);
@@ -320,7 +320,7 @@ async fn roles_and_the_audit_log_apply() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_certificate_gives_its_role_over_http2() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let files = Folder::new(&directory.path().join("tls"), "everstep-node").create_again(1, &[]).expect("certificates");
     let (certificate, key) = files.nodes.first().cloned().unzip();
     let server = server(|config| {

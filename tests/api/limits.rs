@@ -43,7 +43,7 @@ async fn one_refused(polls: impl IntoIterator<Item = LongPoll>) -> (Status, Vec<
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_namespace_at_its_rate_limit_does_not_slow_another() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |config| config.frontend.namespace_requests_per_second = 5).await;
     let mut client = Client::new(channel);
     let mut refused = Vec::new();
@@ -64,7 +64,7 @@ async fn a_namespace_at_its_rate_limit_does_not_slow_another() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn long_polls_and_lists_of_a_namespace_have_limits_of_their_own() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |config| {
         config.frontend.namespace_long_polls = 2;
         config.frontend.namespace_visibility_requests_per_second = 1;
@@ -95,7 +95,7 @@ async fn long_polls_and_lists_of_a_namespace_have_limits_of_their_own() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn waiting_for_an_update_counts_against_the_long_poll_limit() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |config| config.frontend.namespace_long_polls = 1).await;
     let client = Client::new(channel);
     start(&mut client.clone(), "other", "w").await;
@@ -135,7 +135,7 @@ async fn waiting_for_an_update_counts_against_the_long_poll_limit() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pollers_and_queues_of_a_namespace_have_limits_that_can_be_set() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |config| {
         config.frontend.namespace_pollers = 2;
         config.frontend.namespace_queues = 2;
@@ -159,7 +159,7 @@ async fn pollers_and_queues_of_a_namespace_have_limits_that_can_be_set() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_operator_changes_namespace_quotas_at_runtime() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |_| {}).await;
     let mut client = Client::new(channel);
     let set = async |limits: SetNamespaceLimits| {
@@ -191,7 +191,7 @@ async fn an_operator_changes_namespace_quotas_at_runtime() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_with_too_many_parts_never_reaches_the_log() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |_| {}).await;
     let start_with = async |parts: usize| {
         let mut request = start_request("default", &format!("w{parts}"));
@@ -217,7 +217,7 @@ async fn a_request_with_too_many_parts_never_reaches_the_log() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_with_too_many_parts_is_refused_even_if_it_only_reads() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |_| {}).await;
     for (parts, why) in [(10_000, "not found"), (200_000, "too many parts")] {
         let query_args = Some(Payloads { payloads: vec![Payload::default(); parts] });

@@ -18,7 +18,7 @@ async fn listed(client: &mut Client, query: &str) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_cluster_has_a_list_index_that_tracks_status_changes() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |_| {}).await;
     let mut client = Client::new(channel);
     let is_indexed =
@@ -42,7 +42,7 @@ async fn a_new_cluster_has_a_list_index_that_tracks_status_changes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn system_workers_are_listed_and_counted_only_on_request() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |_| {}).await;
     let mut client = Client::new(channel);
     let on = |queue: &str| WorkerHeartbeat {

@@ -39,7 +39,7 @@ async fn runs(node: &Node, namespace_id: &str) -> Vec<Run> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_retention_change_applies_to_closed_runs() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |_| {}).await;
     let mut client = Client::new(channel);
     let id = node.namespaces().by_name("default").await.expect("it is there").id.clone();
@@ -72,7 +72,7 @@ async fn a_retention_change_applies_to_closed_runs() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn deleting_a_namespace_removes_its_runs_and_frees_its_name() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |_| {}).await;
     let mut client = Client::new(channel.clone());
     let id = node.namespaces().by_name("other").await.expect("it is there").id.clone();
@@ -108,7 +108,7 @@ fn by_id(id: &str) -> DescribeNamespaceRequest {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deleted_namespace_can_be_described_by_id_until_it_is_reclaimed() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |_| {}).await;
     let id = node.namespaces().by_name("other").await.expect("it is there").id.clone();
     let namespace_delete_delay = Some(prost_types::Duration { seconds: 3600, nanos: 0 });
@@ -134,7 +134,7 @@ fn to_state(state: NamespaceState) -> UpdateNamespaceRequest {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_namespace_state_only_moves_from_registered_towards_deleted() {
     use NamespaceState::{Deleted, Deprecated, Registered};
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |_| {}).await;
     let mut client = Client::new(channel);
     let mut unknown = to_state(Deleted);
@@ -159,7 +159,7 @@ async fn a_namespace_state_only_moves_from_registered_towards_deleted() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn namespace_updates_are_validated_against_the_server_configuration() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |config| {
         config.limits.retention_min = Duration::from_secs(60);
         config.limits.blob_bytes = 12_345;
@@ -196,7 +196,7 @@ async fn namespace_updates_are_validated_against_the_server_configuration() {
 #[tokio::test(flavor = "multi_thread")]
 #[expect(deprecated, reason = "older workers send checksums")]
 async fn a_bad_binary_gets_no_tasks() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |_| {}).await;
     let mut client = Client::new(channel);
     start(&mut client, "other", "w").await;

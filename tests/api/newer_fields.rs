@@ -47,7 +47,7 @@ pub(crate) async fn history(client: &mut Client) -> Vec<Event> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn answers_to_starts_name_the_first_run_of_the_chain() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |_| {}).await;
     let mut client = Client::new(channel);
     let request = start_request("default", "order");
@@ -83,7 +83,7 @@ async fn answers_to_starts_name_the_first_run_of_the_chain() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_description_leads_from_a_signals_request_id_to_its_event() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |config| config.features.signal_request_ids = true).await;
     let mut client = Client::new(channel);
     let signal = |request_id: &str| service::SignalWorkflowExecutionRequest {
@@ -112,7 +112,7 @@ async fn a_description_leads_from_a_signals_request_id_to_its_event() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn sessions_and_empty_pages_are_refused() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |_| {}).await;
     let mut client = Client::new(channel);
     let poll = service::PollWorkflowTaskQueueRequest { session_options: Some(Default::default()), ..poll_request() };
@@ -147,7 +147,7 @@ async fn sessions_and_empty_pages_are_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_worker_gets_the_serialization_context_of_a_start() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |_| {}).await;
     let mut client = Client::new(channel);
     let context = Some(PropagatedSerializationContext { endpoint: "shop".into(), ..Default::default() });
@@ -163,7 +163,7 @@ async fn a_worker_gets_the_serialization_context_of_a_start() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_concurrency_limit_is_validated_and_reported() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |_| {}).await;
     let mut client = Client::new(channel);
     let set = |task_type: TaskQueueType, limit: Option<i32>| service::UpdateTaskQueueConfigRequest {
@@ -198,7 +198,7 @@ async fn a_concurrency_limit_is_validated_and_reported() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn external_payloads_are_counted() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |_| {}).await;
     let mut client = Client::new(channel);
     let external = |size_bytes| {

@@ -26,7 +26,7 @@ use proto::temporal::api::update::v1 as update;
 use proto::temporal::api::workflow::v1::OnConflictOptions;
 use proto::temporal::api::workflowservice::v1 as service;
 use proto::temporal::api::workflowservice::v1::poll_nexus_operation_execution_response::Outcome;
-use tempfile::TempDir;
+use testkit::TempDir;
 use tonic::transport::Channel;
 use tonic::Code;
 
@@ -59,7 +59,7 @@ fn asynchronous() -> Started {
 
 impl Server {
     async fn new(change: impl FnOnce(&mut Config)) -> Self {
-        let directory = tempfile::tempdir().expect("a temporary directory");
+        let directory = testkit::tempdir();
         let (node, channel) = node(directory.path(), |config| {
             config.listen.http = Some("127.0.0.1:0".parse().expect("an address"));
             change(config);

@@ -138,7 +138,7 @@ fn methods() -> Vec<MethodDescriptor> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn roles_permit_what_temporal_permits() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |config| config.auth.required = true).await;
     let mut callers = vec![("", false, String::new())];
     for (namespace, in_cluster) in [("default", false), ("temporal-system", true)] {
@@ -175,7 +175,7 @@ fn is_switched_off(result: &Result<(), Status>) -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lists_show_the_namespaces_of_the_caller_until_the_key_is_revoked() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |config| config.auth.required = true).await;
     let mut client = Client::new(channel);
     let (one, all) = (create_key(&node, &["other:read"]).await, create_key(&node, &["temporal-system:read"]).await);
@@ -203,7 +203,7 @@ async fn lists_show_the_namespaces_of_the_caller_until_the_key_is_revoked() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn commands_need_a_role_in_the_namespace_that_they_name() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |config| config.auth.required = true).await;
     let mut client = Client::new(channel);
     let (one, both) =

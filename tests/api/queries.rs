@@ -63,7 +63,7 @@ async fn answer_a_query(client: &mut Client) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_query_waits_for_a_short_start_delay_but_not_for_a_long_one() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |_| {}).await;
     let mut client = Client::new(channel);
     for (workflow_id, seconds) in [("soon", 1), ("late", 3600)] {

@@ -31,7 +31,7 @@ async fn poll(client: &mut Client) -> (String, i32) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backlog_is_reported_by_priority_and_dispatched_by_priority_and_fairness() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |_| {}).await;
     let mut client = Client::new(channel);
     for number in 0..30 {
@@ -75,7 +75,7 @@ async fn a_backlog_is_reported_by_priority_and_dispatched_by_priority_and_fairne
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rate_limit_set_through_the_api_is_enforced_and_reported() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |_| {}).await;
     let mut client = Client::new(channel);
     let set = |rate: Option<f32>| UpdateTaskQueueConfigRequest {
@@ -124,7 +124,7 @@ async fn a_rate_limit_set_through_the_api_is_enforced_and_reported() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn eager_activities_do_not_bypass_a_rate_limit() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |_| {}).await;
     let mut client = Client::new(channel);
     let limit =
@@ -169,7 +169,7 @@ async fn eager_activities_do_not_bypass_a_rate_limit() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_reported_rate_limit_follows_the_latest_poll() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let soon = std::time::Duration::from_millis(50);
     let (node, channel) = node(directory.path(), |config| config.frontend.poll_timeout = soon).await;
     let mut client = Client::new(channel);
@@ -200,7 +200,7 @@ async fn the_reported_rate_limit_follows_the_latest_poll() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn workers_are_listed_page_by_page_and_a_queue_has_one_partition() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |_| {}).await;
     let mut client = Client::new(channel);
     let heartbeat = |number: usize| WorkerHeartbeat {

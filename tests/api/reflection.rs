@@ -40,7 +40,7 @@ macro_rules! asked {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reflection_lists_the_services_and_their_methods() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |_| {}).await;
     for told in [asked!(v1, channel.clone()), asked!(v1alpha, channel.clone())] {
         for name in [SERVICE, "temporal.api.operatorservice.v1.OperatorService", "StartWorkflowExecution"] {

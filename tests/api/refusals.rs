@@ -38,7 +38,7 @@ fn termination() -> TerminateWorkflowExecutionRequest {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn changes_that_readers_and_workers_try_are_in_the_audit_log() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let file = directory.path().join("audit.jsonl");
     let settings = |config: &mut Config| (config.auth.required, config.audit.file) = (true, Some(file.clone()));
     let (node, channel) = node(directory.path(), settings).await;
@@ -68,7 +68,7 @@ async fn changes_that_readers_and_workers_try_are_in_the_audit_log() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn long_polls_return_no_data_after_their_key_is_revoked() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |config| config.auth.required = true).await;
     let mut client = Client::new(channel);
     let (kept, revoked) = (create_key(&node, &["default:write"]).await, create_key(&node, &["default:write"]).await);
@@ -109,7 +109,7 @@ async fn long_polls_return_no_data_after_their_key_is_revoked() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn credentials_that_cannot_be_checked_get_unavailable() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     // A listener that never responds. It plays both the cluster to join and the identity provider.
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let silent = listener.local_addr().expect("bound");

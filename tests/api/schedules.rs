@@ -63,7 +63,7 @@ async fn listed(client: &mut Client, query: &str) -> Vec<ScheduleListEntry> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lists_of_schedules_show_every_change_at_once() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |_| {}).await;
     let mut client = Client::new(channel);
     create(&mut client, "a").await;
@@ -103,7 +103,7 @@ async fn lists_of_schedules_show_every_change_at_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_update_with_an_old_conflict_token_is_refused() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |_| {}).await;
     let mut client = Client::new(channel);
     create(&mut client, "s").await;
@@ -124,7 +124,7 @@ async fn an_update_with_an_old_conflict_token_is_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_trigger_right_after_a_termination_is_not_skipped_as_an_overlap() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |_| {}).await;
     let mut client = Client::new(channel);
     create(&mut client, "s").await;
@@ -141,7 +141,7 @@ async fn a_trigger_right_after_a_termination_is_not_skipped_as_an_overlap() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_page_of_schedules_with_large_memos_ends_early_and_leaves_none_out() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |_| {}).await;
     let mut client = Client::new(channel);
     let ids = ["a", "b", "c", "d", "e", "f", "g"];
@@ -180,7 +180,7 @@ async fn update(client: &mut Client, schedule: Schedule, memo: Option<Memo>) -> 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn queries_name_the_attributes_of_schedules_but_not_those_of_workflows() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |_| {}).await;
     let mut client = Client::new(channel);
     for id in ["a", "b", "c"] {
@@ -228,7 +228,7 @@ async fn queries_name_the_attributes_of_schedules_but_not_those_of_workflows() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_large_memo_and_time_skipping_are_refused() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |config| config.limits.blob_bytes = 1000).await;
     let (mut client, schedule) = (Client::new(channel), every(3600).expect("a schedule"));
     create(&mut client, "a").await;
@@ -264,7 +264,7 @@ async fn a_large_memo_and_time_skipping_are_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_schedule_can_name_a_zone_once_the_cluster_has_it() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |_| {}).await;
     let mut client = Client::new(channel);
     create(&mut client, "a").await;

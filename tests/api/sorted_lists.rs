@@ -23,7 +23,7 @@ async fn ids(probe: &Probe, query: &str) -> Result<String, Status> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pages_follow_the_order_and_the_pattern() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |_| ()).await;
     let probe = Probe::new(Client::new(channel.clone()), "shop").await;
     let attributes = json!({"namespace": "shop", "searchAttributes": {"Price": 4}});

@@ -46,7 +46,7 @@ async fn describe(client: &mut Client, activity_id: &str) -> ActivityExecutionIn
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_waiting_worker_gets_the_activity_and_a_waiting_caller_its_outcome() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |_| {}).await;
     let mut client = Client::new(channel);
     let poll = service::PollActivityTaskQueueRequest {
@@ -78,7 +78,7 @@ async fn a_waiting_worker_gets_the_activity_and_a_waiting_caller_its_outcome() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_same_rpc_pauses_workflow_activities_and_standalone_activities() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |_| {}).await;
     let mut client = Client::new(channel);
     start(&mut client, "default", "order").await;
@@ -136,7 +136,7 @@ async fn schedule_activity(client: &mut Client, activity_id: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_start_with_a_negative_delay_or_a_callback_without_a_url_is_refused() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |_| {}).await;
     let mut client = Client::new(channel);
     let late = service::StartActivityExecutionRequest { start_delay: Some(seconds(-1)), ..start_request("a") };
@@ -157,7 +157,7 @@ async fn a_start_with_a_negative_delay_or_a_callback_without_a_url_is_refused() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_description_follows_an_eager_activity_through_a_retry_to_its_failure() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |_| {}).await;
     let mut client = Client::new(channel);
     let policy = RetryPolicy { initial_interval: Some(seconds(2)), maximum_attempts: 2, ..Default::default() };
@@ -223,7 +223,7 @@ async fn a_description_follows_an_eager_activity_through_a_retry_to_its_failure(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_long_poll_token_of_another_activity_is_refused() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |_| {}).await;
     let mut client = Client::new(channel);
     client.start_activity_execution(start_request("a")).await.expect("it starts");

@@ -77,7 +77,7 @@ async fn complete(mut client: Client, task_token: Bytes) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn workers_on_all_nodes_share_a_concurrency_limit() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = testkit::tempdir();
     let (nodes, clients) = three_nodes(directory.path()).await;
     fill(clients[0].clone(), "payments", 4, 60).await;
     let (running, peak) = (&AtomicU32::new(0), &AtomicU32::new(0));
@@ -97,7 +97,7 @@ async fn workers_on_all_nodes_share_a_concurrency_limit() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_concurrency_limit_holds_when_a_leader_stops() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = testkit::tempdir();
     let (mut nodes, mut clients) = three_nodes(directory.path()).await;
     // With this many queues, every shard's leader is almost certainly the home of one.
     let queues: Vec<String> = (0..24).map(|number| format!("queue{number}")).collect();

@@ -12,8 +12,8 @@ use everstep::client::ApiConnector;
 use proto::everstep::admin::v1::admin_client::AdminClient;
 use proto::everstep::admin::v1::{ClusterStatusRequest, ClusterStatusResponse};
 use serde::Deserialize;
-use tempfile::TempDir;
 use testkit::free_address;
+use testkit::TempDir;
 use tonic::transport::Endpoint;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -42,7 +42,7 @@ pub struct Cluster {
 
 impl Cluster {
     pub async fn start() -> Self {
-        let directory = TempDir::new().expect("a temporary directory");
+        let directory = testkit::tempdir();
         let log = fs_err::File::create(directory.path().join("log")).expect("a log file").into_parts().0;
         let port = free_address().port();
         let supervisor = Command::new(env!("CARGO_BIN_EXE_everstep"))

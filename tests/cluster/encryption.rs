@@ -65,7 +65,7 @@ fn flags(files: &CreatedFiles, (certificate, key): &(std::path::PathBuf, std::pa
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_switches_to_tls_without_a_failed_request() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
+    let folder = testkit::tempdir();
     let path = |name: &str| folder.path().join(name);
     let files = create_files(&path("certificates"), 3, &[], "everstep-node").expect("created");
     let plain = configs(folder.path());

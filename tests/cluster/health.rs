@@ -17,7 +17,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_without_a_quorum_reports_no_leader_and_does_not_serve() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let mut nodes = try_join_all(configs(directory.path()).into_iter().map(Node::start)).await.expect("they start");
     let left = nodes.pop().expect("there are three");
     let namespace = left.namespaces().by_name("default").await.expect("it was bootstrapped");
@@ -44,7 +44,7 @@ async fn a_node_without_a_quorum_reports_no_leader_and_does_not_serve() {
 /// shard's requests forever.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_cannot_read_its_log_exits() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let mut node = Process::alone(directory.path(), &[("EVERSTEP_FAILPOINTS", "log.before_read=eio(12)")]);
     let code = node.wait(TIMEOUT).await;
     assert_eq!(code, Some(Some(1)), "{}", node.log());

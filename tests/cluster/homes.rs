@@ -31,7 +31,7 @@ async fn a_task_is_dispatched_before_the_periodic_scan_when_its_queue_moves() {
 }
 
 async fn age_of_task_after_move() -> Duration {
-    let data = tempfile::tempdir().expect("a temporary directory");
+    let data = testkit::tempdir();
     let mut nodes = try_join_all(configs(data.path()).into_iter().map(Node::start)).await.expect("three nodes start");
     let namespace = nodes[0].namespaces().by_name("default").await.expect("it was bootstrapped");
     let (directory, deadline) = (nodes[0].router().directory.clone(), soon());
@@ -80,7 +80,7 @@ fn poll(queue: QueueKey) -> PollRequest {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_forwarded_op_starts_its_task_for_a_poll_of_the_forwarding_node() {
-    let data = tempfile::tempdir().expect("a temporary directory");
+    let data = testkit::tempdir();
     let nodes = try_join_all(configs(data.path()).into_iter().map(Node::start)).await.expect("three nodes start");
     let namespace = nodes[0].namespaces().by_name("default").await.expect("it was bootstrapped");
     let queue = QueueKey { namespace_id: namespace.id.clone(), task_type: TaskType::Workflow, name: "orders".into() };

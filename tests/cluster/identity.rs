@@ -54,7 +54,7 @@ async fn refusal(config: Config) -> String {
 /// formed their own cluster.
 #[tokio::test(flavor = "multi_thread")]
 async fn two_clusters_with_the_same_name_do_not_mix() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let configs = configs(directory.path());
     let first = Node::start(alone(&configs[0])).await.expect("it starts");
     write(&first).await;
@@ -80,7 +80,7 @@ fn elsewhere(config: &Config, data_dir: &Path) -> Config {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_copy_of_a_running_node_is_refused_but_a_node_may_change_its_address() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let configs = configs(directory.path());
     let mut nodes = try_join_all(configs.clone().into_iter().map(Node::start)).await.expect("three nodes start");
     nodes.pop().expect("there are three").shutdown().await;
@@ -102,7 +102,7 @@ async fn a_copy_of_a_running_node_is_refused_but_a_node_may_change_its_address()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_is_recovered_from_a_single_surviving_node() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let configs = configs(directory.path());
     let mut nodes = try_join_all(configs.clone().into_iter().map(Node::start)).await.expect("three nodes start");
     write(&nodes[0]).await;
@@ -143,7 +143,7 @@ async fn a_cluster_is_recovered_from_a_single_surviving_node() {
 /// its vote made node 2 the leader, the write would be lost.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_lost_its_data_directory_does_not_elect_a_stale_leader() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let configs = configs(directory.path());
     let mut nodes = try_join_all(configs.clone().into_iter().map(Node::start)).await.expect("three nodes start");
     until_all_know_each_other(&nodes).await;
@@ -166,7 +166,7 @@ async fn a_node_that_lost_its_data_directory_does_not_elect_a_stale_leader() {
 /// they are down.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_running_node_stops_when_most_of_its_peers_turn_out_to_be_another_cluster() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let configs = configs(directory.path());
     let start_others = || try_join_all(configs[1..].iter().cloned().map(Node::start));
     Node::start(alone(&configs[0])).await.expect("it starts").shutdown().await;
@@ -182,7 +182,7 @@ async fn a_running_node_stops_when_most_of_its_peers_turn_out_to_be_another_clus
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_declined_recovery_after_a_crash_leaves_the_node_as_it_was() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let config = alone(&configs(directory.path())[0]);
     let node = Node::start(config.clone()).await.expect("it starts");
     write(&node).await;
@@ -203,7 +203,7 @@ fn raise_watermark(config: &Config, shard: u32) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_could_not_start_takes_part_in_no_recovery() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let configs = configs(directory.path());
     let open = |config: &Config| Recovery::open(&config.data_dir, config.node_id, &config.cluster_id);
     let refusal_of = |config: &Config| open(config).map(drop).expect_err("it is refused").to_string();

@@ -84,7 +84,7 @@ pub async fn starts(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn three_nodes_return_the_same_data_and_one_stops_without_a_failed_request() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let configs = configs(directory.path());
     let mut nodes = try_join_all(configs.into_iter().map(Node::start)).await.expect("three nodes start");
 

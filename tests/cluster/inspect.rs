@@ -31,7 +31,7 @@ pub async fn start_large_workflow(node: &Process) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_log_is_printed_with_large_payloads_and_without_the_secret() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let mut node = Process::alone(directory.path(), &[]);
     let text = start_large_workflow(&node).await;
     node.kill();

@@ -33,7 +33,7 @@ async fn until_three_nodes_vote(peer: SocketAddr, nodes: &[Process]) {
 /// must start nevertheless, because node 1 has no quorum without them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_grown_by_joins_restarts_after_all_nodes_are_killed() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let peers: Vec<SocketAddr> = std::iter::repeat_with(free_address).take(3).collect();
     let start = |(node_id, peer): (u64, &SocketAddr)| {
         let mut config = Config { node_id, data_dir: directory.path().join(node_id.to_string()), ..Config::default() };

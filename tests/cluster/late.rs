@@ -41,12 +41,12 @@ struct Bench {
     cluster: String,
     origin: String,
     client: ClusterClient<Channel>,
-    _directory: tempfile::TempDir,
+    _directory: testkit::TempDir,
 }
 
 impl Bench {
     async fn start() -> Self {
-        let directory = tempfile::tempdir().expect("a temporary directory");
+        let directory = testkit::tempdir();
         let address = free_address();
         let mut config = Config {
             data_dir: directory.path().join("1"),

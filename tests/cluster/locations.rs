@@ -22,7 +22,7 @@ fn leads_all(status: &ClusterStatusResponse, node: u64) -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn voters_and_leaders_leave_a_dead_region_and_return() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let mut configs = configs_of(4, directory.path());
     for (config, location) in configs.iter_mut().zip(["eu.a", "eu.a", "us.a", "ap.a"]) {
         config.location = Some(location.into());

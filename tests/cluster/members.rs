@@ -65,7 +65,7 @@ fn is_active(status: &ClusterStatusResponse, id: u64) -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_join_replace_and_leave_under_load() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let configs = configs(directory.path());
     let peers: Vec<SocketAddr> = configs.iter().map(|config| config.listen.peer).collect();
     let mut nodes = try_join_all(configs.into_iter().map(Node::start)).await.expect("three nodes start");
@@ -138,7 +138,7 @@ async fn refusals(node: &Node, peer: SocketAddr) {
 /// after a broken connection or while it starts, must not cause that refusal; a voter that stays down must.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_seems_down_is_asked_again_before_a_removal_is_refused() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let mut configs = configs(directory.path());
     configs.iter_mut().for_each(|config| config.chaos = true);
     let peers: Vec<SocketAddr> = configs.iter().map(|config| config.listen.peer).collect();
@@ -170,7 +170,7 @@ async fn a_node_that_seems_down_is_asked_again_before_a_removal_is_refused() {
 /// so it must stop when the peers return.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lost_data_directory_is_noticed_when_the_others_come_back() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let configs = configs(directory.path());
     let nodes = try_join_all(configs.clone().into_iter().map(Node::start)).await.expect("three nodes start");
     until_all_know_each_other(&nodes).await;
@@ -190,7 +190,7 @@ async fn a_lost_data_directory_is_noticed_when_the_others_come_back() {
 /// A node that lost its data directory must not vote under its old id.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lost_data_directory_is_noticed() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let configs = configs(directory.path());
     let mut nodes = try_join_all(configs.clone().into_iter().map(Node::start)).await.expect("three nodes start");
     nodes.pop().expect("there are three").shutdown().await;
@@ -203,7 +203,7 @@ async fn a_lost_data_directory_is_noticed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn removed_nodes_that_return_from_copies_of_their_disks_stop_and_change_nothing() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let configs = configs(directory.path());
     let start = async |configs: &[Config]| try_join_all(configs.iter().cloned().map(Node::start)).await;
     let nodes = start(&configs).await.expect("three nodes start");

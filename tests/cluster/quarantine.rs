@@ -30,7 +30,7 @@ const PLANTED: [(&str, &str); 1] =
 struct Cluster {
     nodes: Vec<Process>,
     peers: Vec<String>,
-    _directory: tempfile::TempDir,
+    _directory: testkit::TempDir,
 }
 
 /// Retries `attempt` until it returns `Some`. Panics after `TIMEOUT`.
@@ -45,7 +45,7 @@ impl Cluster {
     }
 
     async fn with_nodes(count: usize, planted_in: &[u64]) -> Self {
-        let directory = tempfile::tempdir().expect("a directory");
+        let directory = testkit::tempdir();
         let configs = configs_of(count, directory.path());
         let peers = configs.iter().map(|config| config.listen.peer.to_string()).collect();
         let nodes = configs.into_iter().map(|mut config| {

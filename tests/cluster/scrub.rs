@@ -11,7 +11,7 @@ use crate::process::Process;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replicas_are_compared_under_load() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let configs = configs(directory.path());
     let address = configs[1].listen.peer.to_string();
     let nodes = try_join_all(configs.into_iter().map(Node::start)).await.expect("three nodes start");
@@ -47,7 +47,7 @@ async fn replicas_are_compared_under_load() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_with_a_damaged_file_stops_and_stays_down() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let mut node = Process::alone(directory.path(), &[]);
     crate::inspect::start_large_workflow(&node).await;
     let mut scrub = Command::new(env!("CARGO_BIN_EXE_everstep"));

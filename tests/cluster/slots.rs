@@ -12,7 +12,7 @@ use crate::in_process::{configs_of, soon, start};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_call_waits_while_no_shard_owns_its_slot() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let node = Node::start(configs_of(1, directory.path()).remove(0)).await.expect("it starts");
     let (router, namespace) = (node.router(), node.namespaces().by_name("default").await.expect("it was bootstrapped"));
     let target = Target::Workflow { namespace_id: &namespace.id, workflow_id: "order" };

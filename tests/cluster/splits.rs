@@ -9,7 +9,7 @@ use crate::in_process::{configs, TIMEOUT};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn splits_are_rehearsed_made_and_canceled() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = testkit::tempdir();
     let mut configs = configs(directory.path());
     configs[2].memory_bytes = 512 << 20;
     let address = configs[1].listen.peer.to_string();

@@ -48,7 +48,7 @@ async fn swept(router: &std::sync::Arc<Router>, namespace_id: &str) -> usize {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_retention_change_reaches_all_runs_despite_a_leader_change() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let mut nodes = try_join_all(configs(directory.path()).into_iter().map(Node::start)).await.expect("they start");
     let namespace = nodes[0].namespaces().by_name("default").await.expect("it was bootstrapped");
     for first in (0..RUNS).step_by(20) {

@@ -9,7 +9,7 @@ use testkit::free_address;
 
 #[test]
 fn a_node_outlives_its_terminal() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = testkit::tempdir();
     let mut config = Config { data_dir: directory.path().join("data"), ..Config::default() };
     config.listen.api.set_port(free_address().port());
     config.listen.peer.set_port(free_address().port());

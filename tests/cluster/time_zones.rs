@@ -42,7 +42,7 @@ fn write_folder(folder: &Path, version: &str, tzif: &[u8]) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_latest_time_zone_database_reaches_every_shard() {
-    let (directory, folder) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
+    let (directory, folder) = (testkit::tempdir(), testkit::tempdir());
     let configs = configs(directory.path());
     let address = configs[1].listen.peer.to_string();
     let nodes = try_join_all(configs.into_iter().map(Node::start)).await.expect("three nodes start");

@@ -47,7 +47,7 @@ async fn a_trace_shows_the_steps_of_a_request_on_all_nodes() {
     let service = TraceServiceServer::new(collector.clone());
     tokio::spawn(Server::builder().add_service(service).serve_with_incoming(TcpListenerStream::new(listener)));
 
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let mut configs = configs(directory.path());
     for config in &mut configs {
         config.traces.endpoint = Some(endpoint.clone());

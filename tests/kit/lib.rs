@@ -1,8 +1,10 @@
-//! What the Rust tests share: free ports, and waiting for a condition.
+//! What the Rust tests share: free ports, data directories, and waiting for a condition.
 
+use std::cell::RefCell;
 use std::fmt::Debug;
 use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
@@ -23,6 +25,17 @@ pub fn free_address() -> SocketAddr {
     let mut addresses = ports.map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
     let claim = |address: &SocketAddr| UdpSocket::bind(address).map(std::mem::forget).is_ok();
     addresses.find(|address| claim(address) && TcpStream::connect(address).is_err()).expect("there are free ports")
+}
+
+pub type TempDir = Arc<tempfile::TempDir>;
+
+/// Returns a directory that lasts until the test's thread ends, and so longer than its runtime. A node's tasks run as long as
+/// that, and end the process if a file cannot be created.
+pub fn tempdir() -> TempDir {
+    thread_local!(static KEPT: RefCell<Vec<TempDir>> = const { RefCell::new(Vec::new()) });
+    let directory = Arc::new(tempfile::tempdir().expect("a temporary directory"));
+    KEPT.with_borrow_mut(|kept| kept.push(directory.clone()));
+    directory
 }
 
 /// Repeats `attempt` until it succeeds. After `patience`, panics with `what` and the last error.

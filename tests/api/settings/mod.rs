@@ -61,7 +61,7 @@ impl Operator {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_live_key_has_its_effect_and_only_in_its_scope() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |_| ()).await;
     let (mut operator, client) = (Operator::of(&node).await, Client::new(channel.clone()));
     let endpoint = json!({"spec": {"name": "shop", "target": {"worker": {"namespace": "other", "taskQueue": "q"}}}});
@@ -95,7 +95,7 @@ async fn every_live_key_has_its_effect_and_only_in_its_scope() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_narrowest_value_counts_also_for_timers_and_after_a_restart() {
-    let (directory, key) = (tempfile::tempdir().expect("a temporary directory"), Key::HistoryEvents);
+    let (directory, key) = (testkit::tempdir(), Key::HistoryEvents);
     let (first, _) = node(directory.path(), |config| config.limits.history_events = 4).await;
     let mut operator = Operator::of(&first).await;
     assert_eq!(operator.shown("default", key).await, "4 from file");
@@ -125,7 +125,7 @@ async fn the_narrowest_value_counts_also_for_timers_and_after_a_restart() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lower_limit_is_counted_and_a_wrong_change_changes_nothing() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |_| ()).await;
     let (mut operator, probe) = (Operator::of(&node).await, Probe::new(Client::new(channel), "shop").await);
     probe.start(json!({"workflowId": "short"})).await;

@@ -34,7 +34,7 @@ fn saved(config: &Config) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_encrypted_backup_hides_its_data_and_serves_restores_and_a_standby_across_a_rotation() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let [storage, plain, old, new] = ["backup", "plain", "old.key", "new.key"].map(|name| directory.path().join(name));
     let keyed = |name, key: &Path| {
         let mut config = site(directory.path(), name);

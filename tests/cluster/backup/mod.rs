@@ -23,7 +23,7 @@ use crate::in_process::{soon, start};
 struct Site {
     node: Node,
     namespace: Arc<state::Namespace>,
-    directory: tempfile::TempDir,
+    directory: testkit::TempDir,
 }
 
 /// Whether a command succeeded, and its combined stderr and stdout.
@@ -43,7 +43,7 @@ fn config(data_dir: PathBuf) -> Config {
 
 impl Site {
     async fn start(change: impl FnOnce(&mut Config)) -> Self {
-        let directory = tempfile::tempdir().expect("a temporary directory");
+        let directory = testkit::tempdir();
         let mut config = config(directory.path().join("data"));
         change(&mut config);
         let node = Node::start(config).await.expect("it starts");

@@ -19,7 +19,7 @@ use crate::in_process::{configs, soon, start, starts};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_is_restored_to_the_moment_before_a_mistake() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let original = configs(&directory.path().join("original"));
     let source =
         Source::new(Connector::default(), original.iter().map(|config| config.listen.peer.to_string()).collect());

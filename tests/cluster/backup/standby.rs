@@ -70,7 +70,7 @@ async fn standby_of(primary: &Node, config: Config) -> Node {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_planned_switch_and_the_switch_back_lose_nothing() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let first = Node::start(site(directory.path(), "first")).await.expect("it starts");
     let second = standby_of(&first, site(directory.path(), "second")).await;
     expect(&second, "cluster scrub", true, "shard 1: equal");
@@ -112,7 +112,7 @@ async fn a_planned_switch_and_the_switch_back_lose_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_primary_that_returns_after_a_forced_promotion_is_sealed() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let (storage, aside) = (directory.path().join("backup"), directory.path().join("aside"));
     let primary = Node::start(site(directory.path(), "primary")).await.expect("it starts");
     let mut config = site(directory.path(), "standby");
@@ -151,7 +151,7 @@ async fn a_primary_that_returns_after_a_forced_promotion_is_sealed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_gap_stops_a_standby_and_a_restore_of_a_sealed_cluster_accepts_writes() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let primary = Node::start(site(directory.path(), "primary")).await.expect("it starts");
     let (standby, restored) = (site(directory.path(), "standby"), site(directory.path(), "restored"));
     fill(&primary, &standby, true).await;
@@ -174,9 +174,14 @@ async fn a_gap_stops_a_standby_and_a_restore_of_a_sealed_cluster_accepts_writes(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lease_is_announced_when_no_rollback_can_end_it() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let released = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/formats/format-3.tar.xz");
-    assert!(Command::new("tar").args(["-xf", released]).current_dir(&directory).status().expect("it runs").success());
+    assert!(Command::new("tar")
+        .args(["-xf", released])
+        .current_dir(directory.path())
+        .status()
+        .expect("it runs")
+        .success());
     let mut config = site(directory.path(), "data/node-1");
     (config.cluster_id, config.backup.lease) = ("dev-b07b6d9b-4b30-4603-8232-043f3551887b".into(), true);
     let primary = Node::start(config.clone()).await.expect("it starts");
@@ -205,7 +210,7 @@ fn mount(directory: &Path, name: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_primary_remembers_its_successor_until_it_is_unsealed_by_force() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     mount(directory.path(), "share");
     let primary = Node::start(site(directory.path(), "primary")).await.expect("it starts");
     fill(&primary, &site(directory.path(), "standby"), true).await;
@@ -244,7 +249,7 @@ async fn a_primary_remembers_its_successor_until_it_is_unsealed_by_force() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_recovery_and_a_promotion_exclude_each_other() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = testkit::tempdir();
     let storage = directory.path().join("backup");
     let primary = Node::start(site(directory.path(), "primary")).await.expect("it starts");
     let standby = standby_of(&primary, site(directory.path(), "standby")).await;
