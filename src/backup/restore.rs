@@ -120,7 +120,7 @@ pub async fn restore(storage: &Storage, options: RestoreOptions<'_>, config: &Co
     refuse_successor(successor.as_ref().ok().cloned().flatten().filter(|_| resumes))?;
     blocking::in_place(|| {
         node.close();
-        Note::Rebuilt.write(&config.data_dir, &clock::now().to_string())?;
+        Note::Restored.write(&config.data_dir, &clock::now().to_string())?;
         directory.finish()
     })?;
     Ok(Restored { moment, cluster_id: cluster.cluster_id, uuid: cluster.uuid, damaged, successor, recorded })

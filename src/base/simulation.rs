@@ -51,6 +51,7 @@ pub enum DiskAccess {
 pub enum Safeguard {
     DivergenceChecks,
     FoundersRecord,
+    MemberFile,
     StallDetection,
     Relays,
     PatientFencing,

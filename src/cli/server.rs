@@ -21,11 +21,8 @@ pub(super) struct Args {
     config: Option<PathBuf>,
     #[command(flatten)]
     dynamic: options::Dynamic,
-    /// File in which a node that has been alone records that its cluster has grown, so that it runs no second one after its
-    /// data was lost or set back. Keep it on another disk. Default: the configuration file's name, with `.member` as its
-    /// extension.
-    #[arg(long, value_name = "FILE", env = "EVERSTEP_MEMBER_FILE")]
-    member_file: Option<PathBuf>,
+    #[command(flatten)]
+    member_file: MemberFile,
     /// Stop when standard input is closed, so that the node does not outlive its supervisor.
     #[arg(long)]
     stop_on_stdin_eof: bool,
@@ -87,6 +84,20 @@ enum Command {
     StartDev(Box<start_dev::Args>),
 }
 
+#[derive(clap::Args, Default)]
+pub(crate) struct MemberFile {
+    /// File by which a node of a cluster notices that its data directory was lost or set back. Keep it on another disk.
+    /// Default: the configuration file's name, with `.member` as its extension.
+    #[arg(long, value_name = "FILE", env = "EVERSTEP_MEMBER_FILE")]
+    member_file: Option<PathBuf>,
+}
+
+impl MemberFile {
+    pub(crate) fn or_beside(&self, config: &Path) -> PathBuf {
+        self.member_file.clone().unwrap_or_else(|| config.with_extension("member"))
+    }
+}
+
 pub(super) async fn run(args: Args) -> anyhow::Result<()> {
     if let Some(Command::StartDev(args)) = args.command {
         return start_dev::run(*args).await;
@@ -107,7 +118,7 @@ pub(super) async fn run(args: Args) -> anyhow::Result<()> {
         let stop = stop.clone();
         stop::on_stdin_eof(move || stop.cancel());
     }
-    let member_file = args.member_file.unwrap_or_else(|| file.with_extension("member"));
+    let member_file = args.member_file.or_beside(&file);
     let Kubernetes { managed, probe, probe_metrics, quorum_wait, fenced_pods, .. } = args.kubernetes;
     match managed {
         true => {

@@ -79,7 +79,7 @@ pub struct Identity {
     known: RwLock<Known>,
     last_logged: Mutex<Option<Instant>>,
     foreign_caller: Mutex<Option<(u64, Instant)>>,
-    /// The latest caller whose cluster has this node as a member, and is not the one that this node founds alone.
+    /// The latest caller whose cluster has this node as a member, and is not the one that this node founds alone or has recovered.
     earlier_member: Mutex<Option<u64>>,
     early_caller: Mutex<Option<u64>>,
 }
@@ -94,6 +94,8 @@ struct Known {
     origin_required: bool,
     /// True once the origin was read from the data directory.
     is_loaded: bool,
+    /// The UUIDs of a recovered node's present and former clusters.
+    lineage: Vec<String>,
 }
 
 impl Identity {
@@ -127,6 +129,10 @@ impl Identity {
         known.sent = origin.to_string().parse().ok().filter(|_| origin.is_known());
         known.origin = Arc::new(origin);
         known.is_loaded = true;
+    }
+
+    pub fn set_lineage(&self, uuids: Vec<String>) {
+        self.known.write().lineage = uuids;
     }
 
     /// Returns whether `set_origin` was called. Before that, other nodes would take this one for a stranger.
@@ -175,11 +181,13 @@ impl Identity {
         Ok(from)
     }
 
-    /// Returns whether another cluster may have grown from this node, which founds a cluster alone when its disk is empty.
+    /// Returns whether another cluster may have grown from this node, which founds a cluster alone when its disk is empty,
+    /// and can be recovered once more from a copy.
     fn may_have_forgotten(&self, other: &Origin) -> bool {
-        let own = &self.known.read().origin;
-        let is_other = other.uuid.is_some() && other.uuid != own.uuid;
-        is_other && own.founders.iter().eq([&self.node]) && other.founders.is_subset(&own.founders)
+        let Known { origin: own, lineage, .. } = &*self.known.read();
+        let Some(uuid) = other.uuid.as_ref().filter(|_| other.uuid != own.uuid) else { return false };
+        let is_other_recovery = !lineage.is_empty() && other.founders.is_empty() && !lineage.contains(uuid);
+        is_other_recovery || (own.founders.iter().eq([&self.node]) && other.founders.is_subset(&own.founders))
     }
 
     /// Returns a node that has called this one as a member of a cluster that it has forgotten.

@@ -37,10 +37,8 @@ pub enum Note {
     Called,
     /// The addresses in `join` at the last start.
     Join,
-    /// How far the cluster of this single founder has grown.
-    Grown,
-    /// When a recovery or a restore made this directory that of a new cluster, in nanoseconds since the epoch.
-    Rebuilt,
+    /// When a restore has made this directory, in nanoseconds since the epoch.
+    Restored,
     /// The request id of the `everstep init` that has restored this directory.
     RestoredBy,
     /// When this node and the others have run.
@@ -56,7 +54,7 @@ pub enum Note {
 }
 
 impl Note {
-    const ALL: [Self; 17] = [
+    const ALL: [Self; 16] = [
         Self::Founders,
         Self::Started,
         Self::Standby,
@@ -66,8 +64,7 @@ impl Note {
         Self::PrimaryHasLease,
         Self::Called,
         Self::Join,
-        Self::Grown,
-        Self::Rebuilt,
+        Self::Restored,
         Self::RestoredBy,
         Self::Uptime,
         Self::Recovery,
@@ -87,8 +84,7 @@ impl Note {
             Self::PrimaryHasLease => "primary-has-lease",
             Self::Called => "called",
             Self::Join => "join",
-            Self::Grown => "grown",
-            Self::Rebuilt => "rebuilt",
+            Self::Restored => "restored",
             Self::RestoredBy => "restored-by",
             Self::Uptime => "uptime",
             Self::Recovery => "recovery",

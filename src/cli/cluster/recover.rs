@@ -7,11 +7,12 @@ use everstep_backup::{self as backup, Succeeded};
 use everstep_base::config::Config;
 use everstep_base::tls::{Connector, Section};
 use everstep_cluster::lifecycle::Neighbours;
-use everstep_cluster::{BootstrapError, Recovery, RecoveryPlan};
+use everstep_cluster::{require_newest_image, BootstrapError, Recovery, RecoveryPlan};
 use prost::Message;
 use proto::everstep::admin::v1::Survey;
 
 use crate::confirm::Confirm;
+use crate::server::MemberFile;
 
 const SEALS: &str =
     "From version 0.4.0 on, they are SEALED if they reach the backup storage: for a drill, remove [backup] first.\n";
@@ -39,6 +40,8 @@ pub(super) struct Recover {
     #[arg(long)]
     ignore_storage: bool,
     #[command(flatten)]
+    member_file: MemberFile,
+    #[command(flatten)]
     confirm: Confirm,
 }
 
@@ -52,6 +55,8 @@ impl Recover {
             }
             opened => opened.with_context(|| format!("cannot recover node {node}"))?,
         };
+        require_newest_image(&config.data_dir, &self.member_file.or_beside(&self.config))
+            .with_context(|| format!("cannot recover node {node}"))?;
         self.warn_of_damage(&recovery);
         if let Some(path) = &self.survey {
             fs_err::write(path, encode(recovery.survey()))?;
@@ -202,9 +207,16 @@ mod tests {
     #[test]
     fn yes_does_not_vouch_for_silent_nodes() {
         let is_allowed = |fenced: &[u64]| {
-            let (config, survey, with, ignore_storage) = Default::default();
-            let command =
-                Recover { config, survey, with, ignore_storage, fenced: fenced.into(), confirm: Confirm { yes: true } };
+            let (config, survey, with, ignore_storage, member_file) = Default::default();
+            let command = Recover {
+                config,
+                survey,
+                with,
+                ignore_storage,
+                member_file,
+                fenced: fenced.into(),
+                confirm: Confirm { yes: true },
+            };
             command.require_fenced(&[1], &[2, 3]).is_ok()
         };
         assert_eq!([&[][..], &[2], &[1, 2, 3], &[3, 2], &[2, 3, 9]].map(is_allowed), [false, false, false, true, true]);

@@ -41,6 +41,8 @@ pub(crate) struct Uptimes {
     /// When this node has started, or has last learned of an unchecked start.
     doubted: Mutex<Instant>,
     has_news: Notify,
+    /// Signals a new timestamp on disk.
+    pub(crate) has_written: Notify,
     writing: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -59,6 +61,7 @@ impl Uptimes {
             rolled_back: Mutex::default(),
             doubted: Mutex::new(Instant::now()),
             has_news: Notify::new(),
+            has_written: Notify::new(),
             writing: Arc::default(),
         })
     }
@@ -269,7 +272,10 @@ impl Server {
         let write = blocking::spawn(move || (Note::Uptime.write(&directory, &text), writing));
         let (written, _writing) = write.await.map_err(|error| StoreError::io("data directory", error))?;
         record_syncs();
-        written.map(|()| self.uptimes.own.lock().written = next.written)
+        written?;
+        self.uptimes.own.lock().written = next.written;
+        self.uptimes.has_written.notify_one();
+        Ok(())
     }
 }
 

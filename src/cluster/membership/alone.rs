@@ -1,4 +1,4 @@
-//! Keeps a node from running alone beside the cluster that has grown from it.
+//! Keeps a node from running alone beside the cluster that has grown from it, or from another recovery of it.
 //!
 //! Its `member_file` does that, unless it is a pod, or its whole machine was set up anew or set back. So the node also listens for a
 //! call from a member, and asks the nodes in `join`.
@@ -25,18 +25,27 @@ pub(super) const LISTEN_FOR: Duration = Duration::from_secs(3);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Must run before any shard starts. A node on a loopback address does not listen, so that development servers start at once.
-pub(super) async fn look_for_members(server: &Server, plan: &Bootstrap) -> Result<(), BootstrapError> {
-    if let Some(why) = Note::Called.read(&plan.data_dir)? {
-        return Err(refusal(server, &why));
-    }
-    let known = known_to_only_voter(server).await?;
+/// Fails if an earlier start has found a member that this node has forgotten.
+pub(super) fn refuse_if_called(server: &Server) -> Result<(), BootstrapError> {
+    Note::Called.read(server.data_dir())?.map_or(Ok(()), |why| Err(refusal(server, &why)))
+}
+
+/// Must run before any shard starts. On a loopback address only a recovered node listens, so that development servers start at once.
+pub(super) async fn look_for_members(
+    server: &Server,
+    plan: &Bootstrap,
+    stored: &StoredMembers,
+) -> Result<(), BootstrapError> {
     let will_found = !server.groups.has_data(SYSTEM_SHARD) && plan.join.is_empty();
-    if (will_found || known.is_some()) && plan.voters.len() <= 1 && !is_loopback(&server.metadata.node.peer_address) {
-        sleep(LISTEN_FOR).await;
+    let may_be_called = !is_loopback(&server.metadata.node.peer_address) || !server.recovered_from.is_empty();
+    if (will_found || stored.is_only_voter) && plan.voters.len() <= 1 && may_be_called {
+        listen_for_members(server).await?;
     }
     refuse_forgotten_cluster(server).await?;
-    if let Some(known) = known {
+    // Nobody can join without the system shard's only voter, so it knows all present and former members.
+    if stored.is_only_voter {
+        let others = stored.nodes.iter().map(|node| node.node_id).chain(stored.former.iter().copied());
+        let known = others.chain([server.directory.this_node()]).collect();
         if let Some(node) = unknown_member(server, plan, &known).await? {
             let why = format!(
                 "node {node} is a member of this cluster, but the data directory is an image from before it joined"
@@ -49,11 +58,10 @@ pub(super) async fn look_for_members(server: &Server, plan: &Bootstrap) -> Resul
     Ok(())
 }
 
-/// Returns the present and former members, if this node is the system shard's only voter. Nobody can join without it then.
-pub(super) async fn known_to_only_voter(server: &Server) -> Result<Option<BTreeSet<u64>>, BootstrapError> {
-    let StoredMembers { nodes, former, is_only_voter } = StoredMembers::read(server).await?;
-    let others = nodes.iter().map(|node| node.node_id).chain(former);
-    Ok(is_only_voter.then(|| others.chain([server.directory.this_node()]).collect()))
+/// Waits for a call from a cluster that this node has forgotten, and fails if one comes.
+pub(super) async fn listen_for_members(server: &Server) -> Result<(), BootstrapError> {
+    sleep(LISTEN_FOR).await;
+    refuse_forgotten_cluster(server).await
 }
 
 /// Returns the addresses in the configuration's `join`.
@@ -124,11 +132,9 @@ async fn unknown_member(server: &Server, plan: &Bootstrap, known: &BTreeSet<u64>
 /// Fails if this node is alone, and a cluster that it has forgotten still counts it as a member.
 pub(super) async fn refuse_forgotten_cluster(server: &Server) -> Result<(), BootstrapError> {
     let peers = &server.directory.peers;
-    let Some(caller) =
-        peers.identity().earlier_member().filter(|_| peers.addresses().count() == 0 && peers.nodes().len() <= 1)
-    else {
-        return Ok(());
-    };
+    // A recovered node serves without the nodes that its configuration names.
+    let is_alone = peers.nodes().len() <= 1 && (peers.addresses().count() == 0 || !server.recovered_from.is_empty());
+    let Some(caller) = peers.identity().earlier_member().filter(|_| is_alone) else { return Ok(()) };
     refuse(
         server,
         format!(

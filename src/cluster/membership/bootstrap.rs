@@ -27,6 +27,7 @@ use statemachine::split::layout;
 use statemachine::{op, state, tables, Format, Rule};
 use tokio::time::{sleep, timeout, Instant};
 
+use super::only_voter::StoredMembers;
 use super::{alone, founding, member_file, only_voter, origin, replicas, Admission};
 use crate::admin::{access, time_zones};
 use crate::{health, RouteError, Server, Target, SYSTEM_SHARD};
@@ -44,7 +45,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 pub struct Bootstrap {
     pub cluster_id: String,
     pub data_dir: PathBuf,
-    /// Where a node that has been alone records that its cluster has grown.
+    /// Where the node records, outside its data directory, how new that is.
     pub member_file: Option<PathBuf>,
     /// Number of data shards of a new cluster. An existing cluster keeps its number.
     pub data_shards: u32,
@@ -84,11 +85,13 @@ pub enum BootstrapError {
 #[boxed]
 pub async fn bootstrap(server: &Arc<Server>, plan: &Bootstrap) -> Result<(), BootstrapError> {
     health::damage::refusal(&plan.data_dir)?.map_or(Ok(()), |why| Err(BootstrapError::Refused(why)))?;
+    member_file::check(server, plan)?;
+    alone::refuse_if_called(server)?;
+    server.directory.peers.identity().set_lineage(super::recover::lineage(server)?);
     super::recover::finish(server, &[other_addresses(server, plan), plan.pods.clone()].concat()).await?;
     let earlier = origin::load(server, plan).await?;
     super::superseded::refuse_if_given_up(&plan.data_dir, server.directory.uuid().as_deref())?;
-    let members = only_voter::StoredMembers::read(server).await?;
-    plan.member_file.iter().try_for_each(|path| member_file::check(server, path, members.is_only_voter))?;
+    let members = StoredMembers::read(server).await?;
     only_voter::ask_members(server, plan, &members).await?;
     // These tasks call other nodes, which refuse a call without the origin. They cannot wait for the end of bootstrap,
     // because a joining node may lead a shard before it serves.
@@ -103,7 +106,7 @@ pub async fn bootstrap(server: &Arc<Server>, plan: &Bootstrap) -> Result<(), Boo
     }
     // The admission check must finish before any local replica can vote.
     let greeted = other_addresses(server, plan);
-    let plan = &check_admission(server, plan, earlier).await?;
+    let plan = &check_admission(server, plan, earlier, &members).await?;
     if !plan.join.is_empty() && !origin::has_joined(server).await? {
         let joined = ask_to_join(server, plan, &plan.join).await?;
         origin::store(server, plan, joined).await?;
@@ -177,6 +180,7 @@ async fn check_admission(
     server: &Server,
     plan: &Bootstrap,
     earlier: Option<String>,
+    members: &StoredMembers,
 ) -> Result<Bootstrap, BootstrapError> {
     let is_new = !server.groups.has_data(SYSTEM_SHARD);
     // Also greet this node's previous address: if the data directory was copied, the original may still run there.
@@ -185,8 +189,8 @@ async fn check_admission(
     let greet = || super::greet(server, &plan.cluster_id, &addresses);
     // Compare clocks before this node can lead a shard with data, because a leader's clock sets the shard's time.
     let (mut admission, ()) = tokio::join!(greet(), super::compare_clocks(server, &plan.join));
-    super::superseded::ask_pods(server, plan).await?;
-    alone::look_for_members(server, plan).await?;
+    super::superseded::ask_pods(server, plan, members.is_only_voter).await?;
+    alone::look_for_members(server, plan, members).await?;
     if is_new && plan.join.is_empty() {
         admission = founding::wait_until_recorded(server, plan, &addresses).await?;
     }

@@ -1,81 +1,119 @@
-//! Keeps a node from which a cluster has grown from running a second one after its data directory was lost or set back.
+//! Keeps a node from starting with a data directory other than its newest one.
 //!
-//! If its configuration names no other node, it looks like a new installation with an empty directory. Once its cluster has other
-//! members, it therefore keeps a file outside that directory. So does a recovered node, whose former cluster may run.
-//!
-//! An image from a time alone knows of no member to ask, whatever the configuration. So every node that may have been alone
-//! keeps the file. The file and a note in the directory both count the steps of growth: each node that has joined, and each
-//! shard that has gained voters. The file keeps the lines of the node's earlier clusters, whose images would otherwise pass for a new
-//! recovery or restore.
+//! An older image has forgotten votes, entries and members, and an empty directory looks like a new installation. Other nodes can
+//! tell that only while they are in reach. So a node copies each timestamp of its directory (`health::rollback`) to a file outside
+//! it, from the time when it has other members or was recovered. A recovery keeps the timestamps, so one from an older copy is
+//! refused too.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::str::FromStr;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::Duration;
 
 use everstep_base::blocking;
 use everstep_base::simulation::{self, Safeguard};
+use everstep_base::telemetry::throttle::Throttle;
 use everstep_storage::identity::{self, Note};
-use everstep_storage::StoreError;
-use statemachine::split::layout::SHARDS_MAX;
-use tokio::time::sleep;
 
-use super::bootstrap::BootstrapError;
-use super::{origin, Rows};
+use super::bootstrap::{Bootstrap, BootstrapError};
+use super::{list, origin};
+use crate::health::rollback;
 use crate::{Server, SYSTEM_SHARD};
 
-const RETRY_DELAY: Duration = Duration::from_secs(10);
-const EARLIER_LINES_MAX: usize = 32;
-const LAST_START: &str = "Last start, in nanoseconds since the epoch: ";
+const WARNING_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+const WRITTEN: &str = "Latest timestamp of the data directory, in nanoseconds since the epoch:";
+const MEMBERS: &str = "Other members of its cluster:";
 
-/// Fails if the node has the file, and its data is gone or older. With `join` or `peers`, an empty directory asks the others.
-pub(super) fn check(server: &Server, path: &Path, is_only_voter: bool) -> Result<(), BootstrapError> {
-    let Some(text) = identity::read_marker(path)? else { return Ok(()) };
-    let steps: usize = noted(server, Note::Grown)?.unwrap_or_default();
-    let is_whole = match describe(server) {
-        Some(own) => {
-            let mut of_file = text.lines().filter_map(|line| line.strip_prefix(&own));
-            let has_all_steps = of_file.all(|of_file| of_file.parse().is_ok_and(|of_file| steps >= of_file));
-            has_all_steps && (text.starts_with(&own) || !is_only_voter || is_rebuilt_since(server, &text)?)
-        }
-        None => !server.metadata.names_no_member,
-    };
-    if is_whole || simulation::omits(Safeguard::FoundersRecord) {
-        return Ok(());
+#[derive(Debug, PartialEq, Eq)]
+struct Record {
+    written: i64,
+    members: BTreeSet<u64>,
+}
+
+impl Record {
+    fn encode(&self) -> String {
+        format!("{WRITTEN} {}\n{MEMBERS} {}", self.written, list(&self.members))
     }
-    Err(BootstrapError::Refused(format!(
-        "this node was a member of a cluster with other nodes, but its data directory is empty or an older image, \
-         or of an abandoned recovery or restore: check data_dir, or start with another node_id, a new data_dir and `join`. If that cluster is gone for good, delete {}",
-        path.display()
-    )))
+
+    fn decode(text: &str) -> Option<Self> {
+        let (written, members) = text.strip_prefix(WRITTEN)?.split_once(MEMBERS)?;
+        let members = members.split_whitespace().map(|node| node.trim_end_matches(',').parse().ok());
+        Some(Self { written: written.trim().parse().ok()?, members: members.collect::<Option<_>>()? })
+    }
+
+    /// Returns the file's record if the directory lacks its timestamp.
+    fn later_than(data_dir: &Path, path: &Path) -> Result<Option<Self>, BootstrapError> {
+        let Some(text) = identity::read_marker(path)?.filter(|text| !text.is_empty()) else { return Ok(None) };
+        let record = Self::decode(&text).ok_or_else(|| {
+            BootstrapError::Refused(format!(
+                "{} is damaged, or no member file: check --member-file. If the data directory is this node's newest one, delete \
+                 that file",
+                path.display()
+            ))
+        })?;
+        let is_later = record.written > rollback::stored(data_dir)?.written;
+        Ok((is_later && !simulation::omits(Safeguard::MemberFile)).then_some(record))
+    }
+
+    fn is_before_restore(&self, data_dir: &Path) -> Result<bool, BootstrapError> {
+        Ok(Note::Restored.read(data_dir)?.and_then(|text| text.parse().ok()) > Some(self.written))
+    }
+
+    fn older_image(&self, path: &Path) -> BootstrapError {
+        self.refusal(
+            "this data directory is an older image: the node has run with a later one. Put back the newest one, or replace the \
+             node. To give up the later writes",
+            path,
+        )
+    }
+
+    fn refusal(&self, why: &str, path: &Path) -> BootstrapError {
+        let stop = match self.members.is_empty() {
+            true => String::new(),
+            false => format!(
+                "make sure that the nodes {} never run again with their present data, and ",
+                list(&self.members)
+            ),
+        };
+        BootstrapError::Refused(format!(
+            "{why}, {stop}delete {}. See docs/disaster-recovery.md#the-member-file",
+            path.display()
+        ))
+    }
 }
 
-/// Returns whether a recovery or a restore has made the directory since the last start that the file records.
-fn is_rebuilt_since(server: &Server, text: &str) -> Result<bool, StoreError> {
-    let last_start = text.lines().find_map(|line| line.strip_prefix(LAST_START)?.parse::<i64>().ok());
-    let is_named = server.directory.uuid().is_some_and(|uuid| text.contains(&uuid));
-    Ok(!is_named && noted(server, Note::Rebuilt)? > last_start)
+/// Fails if the directory is older than the file, or would begin a new cluster beside members that the file names.
+pub(super) fn check(server: &Server, plan: &Bootstrap) -> Result<(), BootstrapError> {
+    let Some(path) = &plan.member_file else { return Ok(()) };
+    let Some(record) = Record::later_than(&plan.data_dir, path)? else { return Ok(()) };
+    // A new cluster waits for its `peers`, so it cannot run beside them.
+    let are_all_peers = record.members.is_subset(&plan.voters);
+    let why = if !server.groups.has_data(SYSTEM_SHARD) {
+        if !plan.join.is_empty() || (are_all_peers && !server.metadata.names_no_member) {
+            return Ok(());
+        }
+        "this node was a member of a cluster, but its data directory is empty: check data_dir, or start with another node_id and \
+         `join`. To begin another cluster"
+    } else if !record.is_before_restore(&plan.data_dir)? {
+        return Err(record.older_image(path));
+    } else if are_all_peers {
+        return Ok(());
+    } else {
+        "this node was restored, and its former cluster may still accept writes. To go on with the restored one"
+    };
+    Err(record.refusal(why, path))
 }
 
-fn noted<T: FromStr>(server: &Server, note: Note) -> Result<Option<T>, StoreError> {
-    Ok(note.read(server.data_dir())?.and_then(|text| text.parse().ok()))
+/// Fails if the directory of a stopped node is older than its member file.
+pub fn require_newest_image(data_dir: &Path, member_file: &Path) -> Result<(), BootstrapError> {
+    match Record::later_than(data_dir, member_file)? {
+        Some(record) if !record.is_before_restore(data_dir)? => Err(record.older_image(member_file)),
+        _ => Ok(()),
+    }
 }
 
-/// Returns the text of this directory's line, before its number. It differs for a restored or recovered cluster, and for the directory of a new member.
-fn describe(server: &Server) -> Option<String> {
-    let (uuid, incarnation) = (server.directory.uuid()?, hex::encode(&server.metadata.incarnation));
-    Some(format!("The data directory {incarnation} belongs to the cluster {uuid}, at its step of growth "))
-}
-
-/// A join outweighs all shards, so that it counts also after the cluster has shrunk.
-fn steps_of_growth(rows: &Rows, this_node: u64) -> usize {
-    let joined = rows.members.values().filter(|member| member.node_id != this_node && !member.incarnation.is_empty());
-    let shared = rows.placements.values().filter(|place| rows.is_settled(place.shard) && place.voters.len() > 1);
-    1 + joined.count() * (SHARDS_MAX as usize + 2) + shared.count()
-}
-
-/// Returns whether this node may have had a time alone. A recovered or restored cluster has no founders.
+/// Returns whether an image of this node may need no other node to accept writes. A recovered or restored cluster has no founders.
 fn may_have_been_alone(server: &Server) -> bool {
     let (this_node, rows) = (server.directory.this_node(), server.directory.rows());
     server.metadata.names_no_member
@@ -85,40 +123,50 @@ fn may_have_been_alone(server: &Server) -> bool {
 
 /// Runs until dropped.
 pub(super) async fn keep(server: Arc<Server>, path: PathBuf) {
-    let (mut changed, this_node) = (server.directory.row_versions.watch_cluster(), server.directory.this_node());
-    let exists = path.exists();
-    while !origin::has_current_rows(&server) || !(exists || may_have_been_alone(&server)) {
-        changed.changed().await.expect("the server has the sender");
-    }
-    let own = describe(&server).expect("the rows have the cluster's UUID");
-    let (mut steps, mut recorded) = (noted(&server, Note::Grown).ok().flatten().unwrap_or(0_usize), None);
+    let (mut changed, warnings) = (server.directory.row_versions.watch_cluster(), Throttle::new(WARNING_INTERVAL));
+    let (mut is_kept, mut was_alone) = (path.exists(), false);
+    changed.mark_changed();
     loop {
-        let rows = server.directory.rows();
-        steps = steps.max(steps_of_growth(&rows, this_node));
-        let is_recovered = server.directory.cluster().is_some_and(|cluster| cluster.recovered != 0);
-        if recorded == Some(steps) || !(exists || is_recovered || rows.nodes.iter().any(|node| *node != this_node)) {
-            server.lacks_member_file.store(false, Ordering::Relaxed);
-            changed.changed().await.expect("the server has the sender");
+        let has_changed = tokio::select! {
+            _ = changed.changed() => true,
+            () = server.uptimes.has_written.notified() => false,
+        };
+        if !origin::has_current_rows(&server) {
             continue;
         }
-        let (data_dir, path, own, started) =
-            (server.data_dir().to_owned(), path.clone(), own.clone(), server.metadata.started);
-        if let Ok(Err(error)) = blocking::spawn(move || record(&data_dir, &path, &own, steps, started)).await {
-            if !server.lacks_member_file.swap(true, Ordering::Relaxed) {
-                tracing::warn!(%error, "cannot write the member file: choose another with --member-file");
-            }
-            sleep(RETRY_DELAY).await;
-        } else {
-            recorded = Some(steps);
+        let mut members = BTreeSet::from_iter(server.directory.rows().nodes.iter().copied());
+        members.remove(&server.directory.this_node());
+        was_alone |= may_have_been_alone(&server);
+        is_kept |= !members.is_empty() || server.directory.cluster().is_some_and(|cluster| cluster.recovered != 0);
+        if !is_kept {
+            continue;
+        }
+        // An image from before a change of the members or voters is refused, however young it is.
+        if has_changed {
+            server.write_uptime().await;
+        }
+        let (path, text) = (path.clone(), Record { written: server.uptimes.own().written, members }.encode());
+        let Ok(written) = blocking::spawn(move || identity::set_marker(&path, Some(&text))).await else { continue };
+        // Nodes of earlier versions may have a read-only configuration, which is a problem only where one image makes a cluster.
+        server.lacks_member_file.store(was_alone && written.is_err(), Ordering::Relaxed);
+        if let Some(error) = written.err().filter(|_| warnings.admit("unwritable").is_some()) {
+            tracing::warn!(%error, "cannot write the member file: choose another with --member-file");
         }
     }
 }
 
-/// Makes this directory's line the first one. It never has more steps than the note.
-fn record(data_dir: &Path, path: &Path, own: &str, steps: usize, started: i64) -> Result<(), StoreError> {
-    Note::Grown.write(data_dir, &steps.to_string())?;
-    let before = identity::read_marker(path)?.unwrap_or_default();
-    let earlier = before.lines().filter(|line| !line.starts_with(own) && !line.starts_with(LAST_START));
-    let earlier = String::from_iter(earlier.take(EARLIER_LINES_MAX).map(|line| format!("\n{line}")));
-    identity::set_marker(path, Some(&format!("{own}{steps}\n{LAST_START}{started}{earlier}")))
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_whole_record_is_read() {
+        for members in [BTreeSet::new(), BTreeSet::from([2, 30])] {
+            let record = Record { written: 17, members };
+            let text = record.encode();
+            assert_eq!(Record::decode(text.trim()), Some(record));
+            assert_eq!(Record::decode(&text[..WRITTEN.len() + 2]), None);
+            assert_eq!(Record::decode(&text.replace("17", "soon")), None);
+        }
+    }
 }

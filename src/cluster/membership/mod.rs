@@ -54,6 +54,7 @@ pub(crate) use handshake::{greet, outnumbered};
 pub(crate) use join::join;
 pub(crate) use log_holders::voters_suffice;
 pub use log_holders::wait_for_backup;
+pub use member_file::require_newest_image;
 pub(crate) use only_voter::committed;
 pub(crate) use pacing::room_for_all;
 pub use pacing::{lack_of_room, wait_for_successor};

@@ -24,7 +24,7 @@ use tokio::time::sleep;
 use super::bootstrap::BootstrapError;
 use super::lifecycle::Neighbours;
 use super::survey::RecoveryPlan;
-use super::{admission, handshake, superseded};
+use super::{admission, alone, handshake, superseded};
 use crate::health::{removed, rollback};
 use crate::{Server, SYSTEM_SHARD};
 
@@ -161,7 +161,6 @@ impl Recovery {
         uuids.dedup();
         uuids.truncate(RECOVERIES_REMEMBERED);
         identity::Note::RecoveredFrom.write(&self.data_dir, &uuids.join(" "))?;
-        identity::Note::Rebuilt.write(&self.data_dir, &crate::now().to_string())?;
         if plan.survivors.len() > 1 {
             identity::Note::Recovery.write(&self.data_dir, &plan.encode())?;
             // The plan keeps no damaged replica, and the other survivors wait for this node.
@@ -197,6 +196,17 @@ pub(crate) fn recovered_from(data_dir: &Path) -> Result<Vec<String>, StoreError>
     Ok(identity::Note::RecoveredFrom.read(data_dir)?.unwrap_or_default().split_whitespace().map(String::from).collect())
 }
 
+/// Returns the UUIDs of a recovered node's present and former clusters, and none for another node.
+pub(super) fn lineage(server: &Server) -> Result<Vec<String>, BootstrapError> {
+    if server.recovered_from.is_empty() {
+        return Ok(Vec::new());
+    }
+    let planned = stored_plan(server.data_dir())?.map(|text| RecoveryPlan::decode(&text)).transpose();
+    let planned = planned.map_err(BootstrapError::Refused)?.map(|plan| plan.uuid);
+    let recorded = identity::recorded_cluster(server.data_dir())?.and_then(|text| Origin::parse(&text).uuid);
+    Ok(server.recovered_from.iter().cloned().chain(planned).chain(recorded).collect())
+}
+
 pub(super) fn stored_plan(data_dir: &Path) -> Result<Option<String>, StoreError> {
     Ok(identity::Note::Recovery.read(data_dir)?.filter(|text| !text.is_empty()))
 }
@@ -216,6 +226,7 @@ pub(super) async fn finish(server: &Server, addresses: &[String]) -> Result<(), 
             ))
         })?;
     }
+    alone::listen_for_members(server).await?;
     server.directory.peers.identity().set_origin(origin_of(&plan));
     wait_for_agreement(server, &plan, addresses).await?;
     tracing::warn!(uuid = plan.uuid, "all survivors agree: the recovery begins, and can no longer be canceled");
@@ -278,9 +289,9 @@ async fn require_as_surveyed(server: &Server, shard: u32, last: LogId) -> anyhow
     Ok(blocking::in_place(|| verify(&replica, server.groups.log_store(), shard))?)
 }
 
-/// Keeps the recovered node from waiting for the old cluster's standbys and lost nodes, and from counting its steps of growth.
+/// Keeps the recovered node from waiting for the old cluster's standbys and lost nodes.
 fn forget_old_cluster(data_dir: &Path) -> Result<(), StoreError> {
-    [identity::Note::Standby, identity::Note::Lease, identity::Note::Join, identity::Note::Grown]
+    [identity::Note::Standby, identity::Note::Lease, identity::Note::Join]
         .iter()
         .try_for_each(|note| note.remove(data_dir))
 }

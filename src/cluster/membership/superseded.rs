@@ -32,7 +32,7 @@ pub fn give_up(data_dir: &Path) -> Result<(), StoreError> {
 }
 
 /// Fails if another pod goes on as a recovered cluster. All pods start together after a recovery, so this waits for such a pod.
-pub(super) async fn ask_pods(server: &Server, plan: &Bootstrap) -> Result<(), BootstrapError> {
+pub(super) async fn ask_pods(server: &Server, plan: &Bootstrap, is_only_voter: bool) -> Result<(), BootstrapError> {
     loop {
         let asked = handshake::greet_and(server, &plan.cluster_id, &plan.pods, |own, answers| {
             (admission::given_up(own, answers), admission::starting_rival(own, answers))
@@ -40,7 +40,7 @@ pub(super) async fn ask_pods(server: &Server, plan: &Bootstrap) -> Result<(), Bo
         match asked.await {
             (Some(why), _) => return Err(BootstrapError::Refused(why)),
             // The recovered pod itself, which is the only voter, must not wait.
-            (None, Some(node)) if alone::known_to_only_voter(server).await?.is_none() => {
+            (None, Some(node)) if !is_only_voter => {
                 tracing::warn!(
                     node,
                     "waiting for a pod that starts as a recovered cluster; delete the claims of lost nodes"

@@ -73,6 +73,23 @@ pub fn member_file(node: u64) -> PathBuf {
     data_dir(node).with_extension("member")
 }
 
+pub fn take_image(node: u64) {
+    copy_at_rest(&data_dir(node), &image_of(node));
+}
+
+/// Returns a node to its image, and takes its member file, which would refuse that image. A pod has none, and the image of a whole
+/// machine has an older one.
+pub fn set_back(node: u64) {
+    copy(&image_of(node), &data_dir(node));
+    forget_member_file(node);
+}
+
+pub fn forget_member_file(node: u64) {
+    if member_file(node).exists() {
+        fs_err::remove_file(member_file(node)).expect("a file of the run can be removed");
+    }
+}
+
 pub fn shared_memory(node: u64) -> PathBuf {
     data_dir(node).with_extension("memory")
 }

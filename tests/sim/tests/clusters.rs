@@ -120,8 +120,15 @@ fn an_only_voter_waits_for_a_member_until_it_answers_or_is_given_up() {
 }
 
 #[test]
-fn an_image_from_a_time_alone_is_refused() {
-    for seed in (1_000_297..=1_000_997).step_by(100).chain([1_000_977]) {
+fn only_the_newest_data_directory_is_accepted() {
+    for seed in (1_000_297..=1_000_997).step_by(100).chain([1_000_907, 1_000_917, 1_000_927, 1_000_977]) {
+        passes(&[&seed.to_string()], "faults");
+    }
+}
+
+#[test]
+fn a_second_recovery_does_not_run_beside_the_first() {
+    for seed in (1_000_937..=1_000_967).step_by(10) {
         passes(&[&seed.to_string()], "faults");
     }
 }

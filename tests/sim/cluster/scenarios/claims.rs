@@ -29,10 +29,10 @@ async fn seal() {
 
 /// A sealed primary returns from an earlier image. Its standby has seen the seal, unless `progress.json` lacks it.
 pub async fn sealed_primary_set_back(is_recorded: bool) {
-    let ((primary, standby), image) = (two_nodes(1, true).await, machines::data_dir(1).with_extension("image"));
+    let (primary, standby) = two_nodes(1, true).await;
     seconds(5).await;
     faults::inject((!is_recorded).then_some(Fault::Killed(101))).await;
-    machines::copy_at_rest(&machines::data_dir(1), &image);
+    machines::take_image(1);
     let (storage, path) = (storage(), format!("{}/progress.json", primary_uuid().await));
     let progress = storage.raw().read(&path).await.expect("the bucket works").expect("there is a backup");
     seal().await;
@@ -42,7 +42,7 @@ pub async fn sealed_primary_set_back(is_recorded: bool) {
         storage.raw().write(&path, progress).await.expect("the bucket works");
     }
     faults::heal();
-    machines::copy(&image, &machines::data_dir(1));
+    machines::set_back(1);
     primary.start(1).await;
     standby.start(101).await;
     seconds(10).await;

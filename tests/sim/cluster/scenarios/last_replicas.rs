@@ -51,9 +51,9 @@ pub async fn revived_shard(ending: Ending, elections: usize, splits: bool) {
     let site = Site::new(1..=5, None).with_one_shard();
     let site = if splits { site } else { site.with_short_log() };
     let voters = come_to_rest(&site).await.shards.pop().expect("there are shards").voters;
-    let (old, image) = ([voters[0], voters[1]], |node| data_dir(node).with_extension("image"));
+    let old = [voters[0], voters[1]];
     for node in old {
-        machines::copy_at_rest(&data_dir(node), &image(node));
+        machines::take_image(node);
     }
     elect(1, &voters, elections).await;
     if splits {
@@ -72,7 +72,7 @@ pub async fn revived_shard(ending: Ending, elections: usize, splits: bool) {
     faults::heal();
     faults::inject(cut_off(&site, &old)).await;
     for node in old {
-        machines::copy(&image(node), &data_dir(node));
+        machines::set_back(node);
         world::with(|world| world.machine(node).exit = None);
         site.start(node).await;
     }
@@ -148,14 +148,13 @@ pub async fn term_won_twice(fate: Witness) {
     };
     faults::inject([Fault::Killed(behind)]).await;
     write("early").await;
-    let image = data_dir(old).with_extension("image");
-    machines::copy_at_rest(&data_dir(old), &image);
+    machines::take_image(old);
     elect(1, &[old], 1).await;
     write("forgotten").await;
     sleep(world::up_to(pick(&[0, 3000]))).await;
     faults::inject([witness, old].map(Fault::PoweredOff)).await;
     faults::heal();
-    machines::copy(&image, &data_dir(old));
+    machines::set_back(old);
     if fate == Witness::RunsAlone {
         for (node, time) in [(old, 4), (witness, pick(&[5, 7, 12]))] {
             site.start(node).await;
@@ -194,13 +193,12 @@ pub async fn term_won_twice(fate: Witness) {
 
 /// The nodes `witness` and `old` acknowledge a write and lose power, and the disk of `old` is set back to before the write.
 async fn forget_a_write(witness: u64, old: u64) {
-    let image = data_dir(old).with_extension("image");
-    machines::copy_at_rest(&data_dir(old), &image);
+    machines::take_image(old);
     let start = async || load::start_order(client(old), "forgotten", "nobody").await.map_err(|error| error.to_string());
     eventually(60, "progress", start).await;
     faults::inject([witness, old].map(Fault::PoweredOff)).await;
     faults::heal();
-    machines::copy(&image, &data_dir(old));
+    machines::set_back(old);
 }
 
 /// A node gets the only copy of a write after its removal has begun. It then `returns`, or is given up.
@@ -267,21 +265,21 @@ pub async fn witnesses_are_replaced() {
 
 /// All founders go back to images from before a fourth node joined. If its id `is_reused`, an empty node joins before it returns.
 pub async fn member_is_forgotten(is_reused: bool) {
-    let (mut site, image) = (Site::new(1..=3, None).with_one_shard(), |node| data_dir(node).with_extension("image"));
+    let mut site = Site::new(1..=3, None).with_one_shard();
     come_to_rest(&site).await;
-    (1..=3).for_each(|node| machines::copy_at_rest(&data_dir(node), &image(node)));
+    (1..=3).for_each(machines::take_image);
     add_nodes(&mut site, 1).await;
     come_to_rest(&site).await;
     faults::inject((1..=if is_reused { 4 } else { 3 }).map(Fault::PoweredOff)).await;
     faults::heal();
-    (1..=3).for_each(|node| machines::copy(&image(node), &data_dir(node)));
+    (1..=3).for_each(machines::set_back);
     if is_reused {
-        machines::copy(&data_dir(4), &image(4));
+        machines::take_image(4);
         machines::remove(&data_dir(4));
         come_to_rest(&site).await;
         faults::inject([Fault::PoweredOff(4)]).await;
         faults::heal();
-        machines::copy(&image(4), &data_dir(4));
+        machines::set_back(4);
     }
     site.start_all().await;
     seconds(15).await;

@@ -64,9 +64,8 @@ pub async fn emptied() {
 /// file or a member's call can stop it.
 pub async fn emptied_first_node() {
     let mut site = Site::new(1..=1, None);
-    let image = data_dir(1).with_extension("image");
     bring_up(&site).await;
-    machines::copy_at_rest(&data_dir(1), &image);
+    machines::take_image(1);
     site.nodes.extend([2, 3]);
     if percent(50) {
         world::count("images of the first join");
@@ -74,7 +73,7 @@ pub async fn emptied_first_node() {
         while !machines::member_file(1).exists() {
             sleep(Duration::from_millis(1)).await;
         }
-        machines::copy_at_rest(&data_dir(1), &image);
+        machines::take_image(1);
     }
     bring_up(&site).await;
     let said = operator::status(2).await.map(|status| everstep_cluster::problems(&status).concat());
@@ -89,9 +88,9 @@ pub async fn emptied_first_node() {
     sleep(world::up_to(30_000)).await;
     machines::remove(&data_dir(1));
     if !are_all_down {
-        fs_err::remove_file(machines::member_file(1)).expect("the node has written it");
+        machines::forget_member_file(1);
     } else if percent(50) {
-        machines::copy(&image, &data_dir(1));
+        machines::copy(&machines::image_of(1), &data_dir(1));
         if percent(50) {
             site.forget_founders();
         }
@@ -107,7 +106,7 @@ pub async fn emptied_first_node() {
 
 /// The whole machine of the node from which a cluster has grown returns to the time when it was alone.
 pub async fn first_machine_set_back(has_shrunk: bool) {
-    let (mut site, image) = (Site::new(1..=1, None), data_dir(1).with_extension("image"));
+    let mut site = Site::new(1..=1, None);
     bring_up(&site).await;
     if has_shrunk {
         site.nodes.extend([4, 5]);
@@ -119,17 +118,16 @@ pub async fn first_machine_set_back(has_shrunk: bool) {
         }
         growth::come_to_rest(&site).await;
     }
-    machines::copy_at_rest(&data_dir(1), &image);
+    machines::take_image(1);
     site.nodes.extend([2, 3]);
     bring_up(&site).await;
     faults::inject([Fault::PoweredOff(1)]).await;
     faults::heal();
     seconds(10).await;
-    fs_err::remove_file(machines::member_file(1)).expect("the node has written it");
     // The node is called, remembers that, and finally has nothing but `join`.
     for (is_set_back, is_cut_off) in [(true, false), (false, true), (true, true)] {
         if is_set_back {
-            machines::copy(&image, &data_dir(1));
+            machines::set_back(1);
         }
         if is_set_back && is_cut_off {
             site.forget_founders();
@@ -145,10 +143,10 @@ pub async fn first_machine_set_back(has_shrunk: bool) {
 /// The volume of the pod from which a cluster has grown returns to the time when it was the only voter, while the other
 /// pods are silent.
 pub async fn first_volume_set_back(has_learner: bool) {
-    let (mut site, image) = (Site::new(1..=1, None), data_dir(1).with_extension("image"));
+    let mut site = Site::new(1..=1, None);
     site.install_as_pods().await;
     bring_up(&site).await;
-    machines::copy_at_rest(&data_dir(1), &image);
+    machines::take_image(1);
     // New pods, which are empty, must not keep the first one from starting.
     faults::inject([Fault::PoweredOff(1)]).await;
     faults::heal();
@@ -158,7 +156,7 @@ pub async fn first_volume_set_back(has_learner: bool) {
         while !operator::status(1).await.is_ok_and(|status| status.nodes.len() == 2) {
             sleep(Duration::from_millis(10)).await;
         }
-        machines::copy_at_rest(&data_dir(1), &image);
+        machines::take_image(1);
         seconds(20).await;
     } else {
         site.nodes.push(3);
@@ -168,7 +166,7 @@ pub async fn first_volume_set_back(has_learner: bool) {
     faults::heal();
     seconds(10).await;
     faults::inject([2, 3].map(Fault::Paused)).await;
-    machines::copy(&image, &data_dir(1));
+    machines::set_back(1);
     site.start(1).await;
     first_node_refuses_its_image().await;
 }
@@ -319,6 +317,7 @@ pub async fn removed_machines_are_reused() {
     let other = Site::new(1..=2, None).with_one_shard();
     for node in [1, 2] {
         machines::remove(&data_dir(node));
+        machines::forget_member_file(node);
         machines::order(node, Order::Start(other.config(node).into())).await;
     }
     for config in configs {
@@ -333,14 +332,14 @@ pub async fn removed_machines_are_reused() {
 
 /// All disks return to images that are older than the backup. Whatever hinders its bucket, the status must never be without a problem.
 pub async fn older_than_the_backup(hindrance: BucketFault) {
-    let (site, image) = (Site::new(1..=3, Some(1)).with_one_shard(), |node| data_dir(node).with_extension("image"));
+    let site = Site::new(1..=3, Some(1)).with_one_shard();
     bring_up(&site).await;
-    (1..=3).for_each(|node| machines::copy_at_rest(&data_dir(node), &image(node)));
+    (1..=3).for_each(machines::take_image);
     load::start_order(client(1), "forgotten", "nobody").await.expect("all nodes work");
     backup_catches_up().await;
     faults::inject([1, 2, 3].map(Fault::PoweredOff)).await;
     faults::heal();
-    (1..=3).for_each(|node| machines::copy(&image(node), &data_dir(node)));
+    (1..=3).for_each(machines::set_back);
     faults::inject([1, 2, 3].map(|node| Fault::Bucket(node, hindrance))).await;
     site.start_all().await;
     let says = async |problem: &str| {
@@ -375,12 +374,11 @@ pub async fn set_back() {
     let site = Site::new(1..=pick(&[3, 3, 3, 5]), None);
     bring_up(&site).await;
     let (load, victim) = (Load::start(&site.nodes, 0), pick(&site.nodes));
-    let (disk, image) = (data_dir(victim), data_dir(victim).with_extension("image"));
     run_some(&site, &load).await;
-    machines::copy(&disk, &image);
+    machines::take_image(victim);
     run_some(&site, &load).await;
     world::note(format!("the disk of n{victim} is set back"));
-    machines::copy(&image, &disk);
+    machines::set_back(victim);
     run_some(&site, &load).await;
     site.start_all().await;
     seconds(checks::GRACE).await;
@@ -404,15 +402,15 @@ pub async fn set_back() {
 async fn replaced_only_copy() {
     let mut site = Site::new(1..=3, None);
     bring_up(&site).await;
-    let (_load, image) = (Load::start(&site.nodes, 300), data_dir(3).with_extension("image"));
+    let _load = Load::start(&site.nodes, 300);
     faults::inject([2, 3].map(faults::crash)).await;
     faults::heal();
-    machines::copy(&data_dir(3), &image);
+    machines::take_image(3);
     site.start(3).await;
     seconds(15).await;
     faults::inject([1, 3].map(faults::crash)).await;
     faults::heal();
-    machines::copy(&image, &data_dir(3));
+    machines::set_back(3);
     for node in [2, 3] {
         site.start(node).await;
     }
@@ -443,10 +441,10 @@ pub async fn last_write_set_back() {
     bring_up(&site).await;
     seconds(20).await;
     let status = operator::status(1).await.expect("the cluster is up");
-    let (shard, image) = (&status.shards[1], data_dir(1).with_extension("image"));
+    let shard = &status.shards[1];
     let (leader, follower, absent) = (shard.leader, shard.leader % 3 + 1, (shard.leader + 1) % 3 + 1);
     faults::inject([faults::crash(follower)]).await;
-    machines::copy(&data_dir(follower), &image);
+    machines::take_image(follower);
     faults::heal();
     bring_up(&site).await;
     seconds(20).await;
@@ -454,7 +452,7 @@ pub async fn last_write_set_back() {
     let started = load::start_order(client(leader), "last", "nobody").await;
     faults::inject([leader, follower].map(Fault::PoweredOff)).await;
     faults::heal();
-    machines::copy(&image, &data_dir(follower));
+    machines::set_back(follower);
     for node in [follower, absent] {
         site.start(node).await;
     }
@@ -486,13 +484,12 @@ pub async fn last_write_forgotten(crash: fn(u64) -> Fault) {
     let (keeper, forgetful, absent) = pick(&[(1, 2, 3), (2, 3, 1), (3, 1, 2)]);
     faults::inject([Fault::PoweredOff(absent)]).await;
     seconds(10).await;
-    let image = data_dir(forgetful).with_extension("image");
-    machines::copy_at_rest(&data_dir(forgetful), &image);
+    machines::take_image(forgetful);
     let started = load::start_order(client(keeper), "the-last-order", "nobody").await;
     require(started.is_ok(), "progress", || format!("two of three nodes answer {started:?}"));
     faults::inject([faults::crash(keeper), crash(forgetful)]).await;
     faults::heal();
-    machines::copy(&image, &data_dir(forgetful));
+    machines::set_back(forgetful);
     for node in [forgetful, absent] {
         site.start(node).await;
     }

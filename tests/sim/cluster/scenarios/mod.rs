@@ -7,11 +7,11 @@ mod failover;
 mod growth;
 mod last_replicas;
 mod lost_disks;
+mod member_files;
 mod mishaps;
 mod only_voters;
 mod recoveries;
 mod settings;
-mod times_alone;
 
 use self::last_replicas::{Ending, Witness};
 use crate::faults::{BucketFault, Fault};
@@ -162,14 +162,21 @@ async fn of_recoveries(seed: u64) {
         887 => only_voters::only_voter_waits_for_a_moved_member().await,
         987 => only_voters::only_voter_knows_a_stale_member().await,
         197 => recoveries::recovery_leaves_unused_numbers().await,
-        297 => times_alone::after_a_shrink().await,
-        397 => times_alone::after_a_recovery().await,
-        497 => times_alone::after_a_restore().await,
-        597 => times_alone::after_a_removal(1).await,
-        897 => times_alone::after_a_removal(2).await,
-        997 => times_alone::before_a_join_and_a_recovery().await,
-        697 | 797 => times_alone::before_a_recovery(seed % 1000 == 797).await,
-        977 => times_alone::of_an_abandoned_recovery().await,
+        297 => member_files::after_a_shrink().await,
+        397 => member_files::after_a_recovery().await,
+        497 => member_files::after_a_restore().await,
+        597 => member_files::after_a_removal(1).await,
+        897 => member_files::after_a_removal(2).await,
+        997 => member_files::before_a_join_and_a_recovery().await,
+        697 | 797 => member_files::before_a_recovery(seed % 1000 == 797).await,
+        907 => member_files::beside_a_stale_node().await,
+        917 => member_files::founders_are_emptied().await,
+        927 => member_files::of_an_abandoned_cluster().await,
+        937 => member_files::recovered_twice(1, true).await,
+        947 => member_files::recovered_twice(2, true).await,
+        957 => member_files::recovered_twice(1, false).await,
+        967 => member_files::recovered_twice(2, false).await,
+        977 => member_files::of_an_abandoned_recovery().await,
         _ if seed % 100 == 87 => recoveries::survivors_move().await,
         _ if seed % 100 == 97 => recoveries::recovery_undoes_a_split().await,
         _ => recoveries::recovered_from_several_nodes(seed % 20 == 7).await,

@@ -8,7 +8,7 @@ use proto::temporal::api::workflowservice::v1::StartWorkflowExecutionRequest;
 use super::recoveries::{open_for_recovery, plan_of_all, recover_all, two_survivors};
 use crate::faults::{self, Fault};
 use crate::load;
-use crate::machines::{self, image_of, Order};
+use crate::machines::{self, Order};
 use crate::operator::{bring_up, eventually, seconds, serving, status, within};
 use crate::site::{Site, PEER_PORT};
 use crate::workers::client;
@@ -27,7 +27,7 @@ async fn image_of_an_only_voter(shard: u32) -> (Site, u64) {
     }
     faults::inject([Fault::Killed(chosen)]).await;
     faults::heal();
-    machines::copy(&machines::data_dir(chosen), &image_of(chosen));
+    machines::take_image(chosen);
     site.start_all().await;
     eventually(60, "progress", async || {
         let shards = status(chosen).await?.shards;
@@ -51,8 +51,7 @@ pub async fn only_voter_is_set_back(shard: u32) {
     let (site, chosen) = image_of_an_only_voter(shard).await;
     let (directory, newest) = (machines::data_dir(chosen), machines::data_dir(chosen).with_extension("newest"));
     machines::copy(&directory, &newest);
-    machines::copy(&image_of(chosen), &directory);
-    fs_err::remove_file(machines::member_file(chosen)).expect("the node has written it");
+    machines::set_back(chosen);
     for node in [chosen, 3 - chosen, chosen] {
         world::with(|world| world.machine(node).exit.take());
         site.start(node).await;
@@ -98,8 +97,7 @@ pub async fn only_voter_waits_for_a_moved_member() {
 /// An only voter's whole machine is set back. The one member that it knows of has been down since, and two later ones run.
 pub async fn only_voter_knows_a_stale_member() {
     let mut site = interrupted_join(&[2]).await;
-    machines::copy_at_rest(&machines::data_dir(1), &image_of(1));
-    let member_file = fs_err::read(machines::member_file(1)).expect("the node has written it");
+    machines::take_image(1);
     site.nodes = vec![1, 3, 4];
     site.start_all().await;
     eventually(90, "progress", async || {
@@ -110,8 +108,7 @@ pub async fn only_voter_knows_a_stale_member() {
     faults::inject([Fault::PoweredOff(1)]).await;
     faults::heal();
     seconds(10).await;
-    machines::copy(&image_of(1), &machines::data_dir(1));
-    fs_err::write(machines::member_file(1), member_file).expect("it is writable");
+    machines::set_back(1);
     site.nodes = vec![1, 2];
     site.start_all().await;
     seconds(10).await;

@@ -16,7 +16,7 @@ use super::mishaps::backup_catches_up;
 use crate::checks;
 use crate::faults::{self, Fault};
 use crate::load::{self, Load};
-use crate::machines::{self, image_of, Order};
+use crate::machines::{self, Order};
 use crate::operator::{bring_up, eventually, seconds, serving, within};
 use crate::site::{address, Site, PEER_PORT};
 use crate::workers::client;
@@ -75,7 +75,7 @@ pub async fn survivors_move() {
 pub(super) async fn two_survivors(stop: fn(u64) -> Fault) -> Site {
     let mut site = Site::new(1..=3, None).with_one_shard();
     bring_up(&site).await;
-    (1..=2).for_each(|node| machines::copy_at_rest(&machines::data_dir(node), &image_of(node)));
+    (1..=2).for_each(machines::take_image);
     let data = Vec::from_iter((0..8192).map(|_| world::random(|random| random.below(256)) as u8)).into();
     let request = StartWorkflowExecutionRequest {
         input: Some(Payloads { payloads: vec![Payload { data, ..Default::default() }] }),
@@ -124,7 +124,7 @@ pub async fn kept_replica_changes() {
     let (directory, planned) = (machines::data_dir(chosen), machines::data_dir(chosen).with_extension("planned"));
     machines::copy(&directory, &planned);
     let set_back = || {
-        machines::copy(&image_of(chosen), &directory);
+        machines::set_back(chosen);
         fs_err::copy(planned.join("recovery"), directory.join("recovery")).expect("the plan is stored");
     };
     let (lose, damage) = (|| machines::remove(&directory.join("state/1")), || damage_payload(&directory.join("log")));
@@ -149,14 +149,14 @@ pub async fn plan_is_repeated() {
     let site = two_survivors(Fault::Killed).await;
     let chosen = plan_of_all(&site).kept[&1].node;
     recover_all(&site);
-    machines::copy(&machines::data_dir(chosen), &image_of(chosen));
+    machines::take_image(chosen);
     site.start_all().await;
     let start = async || load::start_order(client(chosen), "once", "nobody").await.map_err(|error| error.to_string());
     eventually(60, "progress", start).await;
     seconds(10).await;
     faults::inject([1, 2].map(Fault::PoweredOff)).await;
     faults::heal();
-    machines::copy(&image_of(chosen), &machines::data_dir(chosen));
+    machines::set_back(chosen);
     site.start_all().await;
     seconds(5).await;
     let exit = machines::exit_of(chosen).unwrap_or_default();
@@ -205,13 +205,13 @@ pub async fn recovered_from_several_nodes(are_pods: bool) {
 pub async fn recovery_undoes_a_split() {
     let mut site = Site::new(1..=5, None).with_one_shard();
     let voters = come_to_rest(&site).await.shards.swap_remove(1).voters;
-    let (old, image) = (voters[0], image_of(voters[0]));
-    machines::copy_at_rest(&machines::data_dir(old), &image);
+    let old = voters[0];
+    machines::take_image(old);
     ask_for_shards(&site, 2).await;
     come_to_rest(&site).await;
     faults::inject(site.nodes.iter().map(|&node| Fault::PoweredOff(node))).await;
     faults::heal();
-    machines::copy(&image, &machines::data_dir(old));
+    machines::set_back(old);
     let other = site.nodes.iter().copied().find(|node| *node != old).expect("there are five");
     drop_replicas(other, [2, 3]);
     site.nodes = vec![old, other];
@@ -232,12 +232,12 @@ pub async fn recovery_undoes_a_split() {
 pub async fn recovery_leaves_unused_numbers() {
     let site = Site::new(1..=3, None).with_shards(2);
     come_to_rest(&site).await;
-    machines::copy_at_rest(&machines::data_dir(1), &image_of(1));
+    machines::take_image(1);
     ask_for_shards(&site, 4).await;
     come_to_rest(&site).await;
     faults::inject([1, 2, 3].map(Fault::PoweredOff)).await;
     faults::heal();
-    machines::copy(&image_of(1), &machines::data_dir(1));
+    machines::set_back(1);
     drop_replicas(2, [3, 4]);
     let mut site = Site::new(1..=2, Some(1));
     site.forget_founders();

@@ -1,21 +1,20 @@
-//! A node's data directory returns to a time when it knew of no other member, and all other nodes are down. Only its member file
-//! can stop it.
+//! A node starts with a data directory other than its newest one, and no running node could tell it so.
 
 use everstep_backup::RestoreOptions;
 
-use super::growth::add_nodes;
+use super::growth::{add_nodes, come_to_rest};
 use super::mishaps::backup_catches_up;
-use super::recoveries::open_for_recovery;
+use super::recoveries::{open_for_recovery, recover_all};
 use super::{failover, last_replicas};
 use crate::faults::{self, Fault};
-use crate::machines::{self, data_dir, exit_of, image_of};
+use crate::load;
+use crate::machines::{self, data_dir, exit_of, image_of, take_image};
 use crate::operator::{bring_up, eventually, seconds, status};
 use crate::site::Site;
+use crate::workers::client;
 use crate::world::{self, require};
 
-fn take_image(node: u64) {
-    machines::copy_at_rest(&data_dir(node), &image_of(node));
-}
+const OLDER_IMAGE: &str = "the node has run with a later one";
 
 /// Starts all nodes, and waits until they are the voters of every shard. The status of two nodes always has a problem.
 async fn until_all_vote(site: &Site) {
@@ -40,14 +39,31 @@ async fn recover_first_node(site: &Site) {
     recovery.plan(Vec::new()).and_then(|plan| recovery.run(plan)).expect("it has all shards");
 }
 
+/// Starts the nodes, and requires that each stops for this reason before it has acknowledged a start.
+async fn are_refused(site: &Site, nodes: &[u64], why: &str) {
+    for &node in nodes {
+        world::with(|world| world.machine(node).exit.take());
+        site.start(node).await;
+    }
+    for _ in 0..10 {
+        let started = load::start_order(client(nodes[0]), "again", "nobody").await;
+        require(started.is_err(), "safety", || format!("n{} accepts writes", nodes[0]));
+        seconds(1).await;
+    }
+    for &node in nodes {
+        let exit = exit_of(node).unwrap_or_default();
+        require(exit.contains(why), "safety", || format!("n{node} is not refused as it should be: {exit}"));
+    }
+}
+
+fn put_back_directory(node: u64) {
+    machines::copy(&image_of(node), &data_dir(node));
+}
+
 async fn image_is_refused(site: &Site, node: u64) {
     power_off(site).await;
-    machines::copy(&image_of(node), &data_dir(node));
-    world::with(|world| world.machine(node).exit.take());
-    site.start(node).await;
-    seconds(10).await;
-    let exit = exit_of(node).unwrap_or_default();
-    require(exit.contains("empty or an older image"), "safety", || format!("n{node} runs on its image: {exit}"));
+    put_back_directory(node);
+    are_refused(site, &[node], OLDER_IMAGE).await;
 }
 
 /// The node names others in `peers`, and never restarts.
@@ -154,4 +170,86 @@ pub async fn after_a_removal(removed: u64) {
     last_replicas::remove(3 - removed, removed).await;
     seconds(10).await;
     image_is_refused(&site, 1).await;
+}
+
+/// A founder's image, which was taken while it ran, would form a majority with a node that has been down since.
+pub async fn beside_a_stale_node() {
+    let site = Site::new(1..=3, None).with_one_shard();
+    bring_up(&site).await;
+    faults::inject([Fault::PoweredOff(3)]).await;
+    seconds(10).await;
+    take_image(2);
+    load::start_order(client(1), "again", "nobody").await.expect("two nodes work");
+    seconds(5).await;
+    power_off(&site).await;
+    put_back_directory(2);
+    site.start(3).await;
+    are_refused(&site, &[2], OLDER_IMAGE).await;
+}
+
+/// All founders of a cluster that has grown lose their disks, while the later nodes run.
+pub async fn founders_are_emptied() {
+    let mut site = Site::new(1..=3, None).with_one_shard();
+    bring_up(&site).await;
+    add_nodes(&mut site, 2).await;
+    come_to_rest(&site).await;
+    faults::inject([1, 2, 3].map(Fault::PoweredOff)).await;
+    faults::heal();
+    (1..=3).for_each(|node| machines::remove(&data_dir(node)));
+    are_refused(&site, &[1, 2, 3], "its data directory is empty").await;
+}
+
+/// A recovered cluster grows, and is abandoned for the old one. Its first node's directory is then put back, beside a later node.
+pub async fn of_an_abandoned_cluster() {
+    let (site, old) = (Site::new(1..=3, None).with_one_shard(), data_dir(1).with_extension("old"));
+    bring_up(&site).await;
+    power_off(&site).await;
+    machines::copy(&data_dir(1), &old);
+    recover_first_node(&site).await;
+    let mut recovered = Site::new(1..=1, None).with_one_shard();
+    recovered.nodes.push(4);
+    until_all_vote(&recovered).await;
+    power_off(&recovered).await;
+    take_image(1);
+    machines::copy(&old, &data_dir(1));
+    are_refused(&site, &[1], "the nodes 4 never run again").await;
+    machines::forget_member_file(1);
+    world::with(|world| world.machine(1).exit.take());
+    until_all_vote(&site).await;
+    faults::inject([Fault::PoweredOff(1)]).await;
+    faults::heal();
+    put_back_directory(1);
+    recovered.start(4).await;
+    are_refused(&recovered, &[1], OLDER_IMAGE).await;
+}
+
+/// These survivors are recovered, and three nodes join them. They are then recovered again from copies, while the later nodes run.
+pub async fn recovered_twice(survivors: u64, has_member_file: bool) {
+    let mut site = Site::new(1..=3, None).with_one_shard();
+    bring_up(&site).await;
+    power_off(&site).await;
+    let survivors = Vec::from_iter(1..=survivors);
+    survivors.iter().copied().for_each(take_image);
+    site.forget_founders();
+    site.nodes.clone_from(&survivors);
+    let recover = |site: &Site| match survivors.len() {
+        1 => {
+            let recovery = open_for_recovery(site, 1);
+            recovery.plan(Vec::new()).and_then(|plan| recovery.run(plan)).expect("it has all shards");
+        }
+        _ => drop(recover_all(site)),
+    };
+    recover(&site);
+    site.nodes.extend([6, 7, 8]);
+    come_to_rest(&site).await;
+    faults::inject(survivors.iter().copied().map(Fault::PoweredOff)).await;
+    faults::heal();
+    seconds(10).await;
+    survivors.iter().copied().for_each(if has_member_file { put_back_directory } else { machines::set_back });
+    site.nodes.clone_from(&survivors);
+    recover(&site);
+    if has_member_file {
+        faults::inject([6, 7, 8].map(Fault::Paused)).await;
+    }
+    are_refused(&site, &survivors, if has_member_file { OLDER_IMAGE } else { "calls this node as a member" }).await;
 }
