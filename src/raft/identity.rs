@@ -171,7 +171,8 @@ impl Identity {
             *self.earlier_member.lock() = from;
         }
         if !self.is_open.load(Ordering::Acquire) {
-            if origin.uuid.is_some() && origin.uuid == self.origin().uuid {
+            let own = self.origin();
+            if origin.uuid.is_some() && (origin.uuid == own.uuid || (own.is_known() && own.uuid.is_none())) {
                 *self.early_caller.lock() = from;
             }
             return Err(Status::unavailable("this node is starting"));
@@ -195,7 +196,7 @@ impl Identity {
         *self.earlier_member.lock()
     }
 
-    /// Returns a node of this cluster that has called before this node accepted calls.
+    /// Returns a node that has called before this one accepted calls: of its cluster, or of any if it is about to found one.
     pub fn early_caller(&self) -> Option<u64> {
         *self.early_caller.lock()
     }

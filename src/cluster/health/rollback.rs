@@ -70,6 +70,10 @@ impl Uptimes {
         self.own.lock().clone()
     }
 
+    pub(crate) fn written_before_start(&self) -> i64 {
+        self.own.lock().downtimes.first().map_or(0, |down| down.from)
+    }
+
     /// Changes the record, and has it written soon if `change` returns true.
     pub(super) fn change(&self, change: impl FnOnce(&mut Uptime) -> bool) {
         if change(&mut self.own.lock()) {

@@ -50,7 +50,7 @@ pub(super) async fn look_for_members(
             let why = format!(
                 "node {node} is a member of this cluster, but the data directory is an image from before it joined"
             );
-            return refuse(server, why).await;
+            return Err(refuse(server, why).await);
         }
     }
     // A full disk must not keep the node from starting.
@@ -134,26 +134,28 @@ pub(super) async fn refuse_forgotten_cluster(server: &Server) -> Result<(), Boot
     let peers = &server.directory.peers;
     // A recovered node serves without the nodes that its configuration names.
     let is_alone = peers.nodes().len() <= 1 && (peers.addresses().count() == 0 || !server.recovered_from.is_empty());
-    let Some(caller) = peers.identity().earlier_member().filter(|_| is_alone) else { return Ok(()) };
-    refuse(
-        server,
-        format!(
-            "node {caller} calls this node as a member of an existing cluster, which this data directory does not know"
-        ),
-    )
-    .await
+    match peers.identity().earlier_member().filter(|_| is_alone) {
+        Some(caller) => Err(refuse_caller(server, caller).await),
+        None => Ok(()),
+    }
+}
+
+pub(super) async fn refuse_caller(server: &Server, caller: u64) -> BootstrapError {
+    let why = format!(
+        "node {caller} calls this node as a member of an existing cluster, which this data directory does not know"
+    );
+    refuse(server, why).await
 }
 
 /// Also refuses the later starts, at which no member may be in reach.
-async fn refuse(server: &Server, why: String) -> Result<(), BootstrapError> {
-    server.write_note(Note::Called, why.clone()).await?;
-    Err(refusal(server, &why))
+async fn refuse(server: &Server, why: String) -> BootstrapError {
+    server.write_note(Note::Called, why.clone()).await.map_or_else(Into::into, |()| refusal(server, &why))
 }
 
 fn refusal(server: &Server, why: &str) -> BootstrapError {
     BootstrapError::Refused(format!(
         "{why}. Only this directory has what was written here since: move it aside, and start with another node_id and `join`. \
-         To run alone, stop that cluster or remove this node from it, and delete {}",
+         To go on without that cluster, stop it or remove this node from it, and delete {}",
         server.data_dir().join(Note::Called.file()).display()
     ))
 }

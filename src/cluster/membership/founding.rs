@@ -3,6 +3,7 @@
 //! Such a node cannot know whether it had a directory before, with votes and entries that it has now forgotten. Nor can
 //! a member that was away meanwhile. So a cluster is founded only when all founders answer, and each of them records the
 //! incarnations of all before it votes. Whoever has worked with a founder can therefore tell its directory from a later one.
+//! The founders also listen for a call first, because nodes that joined them may have outlasted all their machines.
 //!
 //! A restored cluster, or one that an earlier version founded, has no such record. There the node first has its
 //! incarnation committed, by a quorum that does not include it.
@@ -11,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use everstep_base::config::address::is_loopback;
 use everstep_base::simulation::{self, Safeguard};
 use everstep_base::telemetry::throttle::Throttle;
 use everstep_storage::identity::Note;
@@ -18,6 +20,7 @@ use proto::everstep::admin::v1::GreetResponse;
 use tokio::time::{sleep, Instant};
 
 use super::admission::{decide, list, other_directory, Admission};
+use super::alone::{self, LISTEN_FOR};
 use super::bootstrap::{ask_to_join, Bootstrap, BootstrapError};
 use super::handshake::greet_and;
 use crate::Server;
@@ -87,7 +90,11 @@ pub(super) async fn wait_until_recorded(
 ) -> Result<Admission, BootstrapError> {
     let (node, incarnation) = (server.directory.this_node(), &server.metadata.incarnation);
     let (began, warnings, mut previous) = (Instant::now(), Throttle::new(WARNING_INTERVAL), None);
+    // A single founder has listened already.
+    let needs_listening = plan.voters.len() > 1 && !is_loopback(&server.metadata.node.peer_address);
     loop {
+        let has_listened = began.elapsed() >= LISTEN_FOR || !needs_listening;
+        let caller = server.directory.peers.identity().early_caller();
         let (admission, finding) = greet_and(server, &plan.cluster_id, addresses, |own, answers| {
             (decide(own, answers), find(node, incarnation, &plan.voters, answers))
         })
@@ -96,7 +103,12 @@ pub(super) async fn wait_until_recorded(
         if is_refused || !server.founders.lock().0.is_empty() || simulation::omits(Safeguard::FoundersRecord) {
             return Ok(admission);
         }
+        // The call came before this round, so not from the cluster that these nodes are founding.
+        if let (Finding::AllEmpty(_), Some(caller)) = (&finding, caller) {
+            return Err(alone::refuse_caller(server, caller).await);
+        }
         match finding {
+            Finding::AllEmpty(_) if !has_listened => sleep(RETRY_DELAY).await,
             Finding::OtherDirectory => return Ok(Admission::Refused(other_directory(node))),
             Finding::Unrecorded => return ask_to_join(server, plan, addresses).await.map(Admission::Member),
             // Only two equal rounds show that all these directories were empty at the same time.

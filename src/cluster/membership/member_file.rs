@@ -42,8 +42,8 @@ impl Record {
         Some(Self { written: written.trim().parse().ok()?, members: members.collect::<Option<_>>()? })
     }
 
-    /// Returns the file's record if the directory lacks its timestamp.
-    fn later_than(data_dir: &Path, path: &Path) -> Result<Option<Self>, BootstrapError> {
+    /// Returns the file's record if it is later than a directory's timestamp.
+    fn later_than(written: i64, path: &Path) -> Result<Option<Self>, BootstrapError> {
         let Some(text) = identity::read_marker(path)?.filter(|text| !text.is_empty()) else { return Ok(None) };
         let record = Self::decode(&text).ok_or_else(|| {
             BootstrapError::Refused(format!(
@@ -52,8 +52,7 @@ impl Record {
                 path.display()
             ))
         })?;
-        let is_later = record.written > rollback::stored(data_dir)?.written;
-        Ok((is_later && !simulation::omits(Safeguard::MemberFile)).then_some(record))
+        Ok((record.written > written && !simulation::omits(Safeguard::MemberFile)).then_some(record))
     }
 
     fn is_before_restore(&self, data_dir: &Path) -> Result<bool, BootstrapError> {
@@ -86,7 +85,7 @@ impl Record {
 /// Fails if the directory is older than the file, or would begin a new cluster beside members that the file names.
 pub(super) fn check(server: &Server, plan: &Bootstrap) -> Result<(), BootstrapError> {
     let Some(path) = &plan.member_file else { return Ok(()) };
-    let Some(record) = Record::later_than(&plan.data_dir, path)? else { return Ok(()) };
+    let Some(record) = Record::later_than(server.uptimes.written_before_start(), path)? else { return Ok(()) };
     // A new cluster waits for its `peers`, so it cannot run beside them.
     let are_all_peers = record.members.is_subset(&plan.voters);
     let why = if !server.groups.has_data(SYSTEM_SHARD) {
@@ -107,7 +106,7 @@ pub(super) fn check(server: &Server, plan: &Bootstrap) -> Result<(), BootstrapEr
 
 /// Fails if the directory of a stopped node is older than its member file.
 pub fn require_newest_image(data_dir: &Path, member_file: &Path) -> Result<(), BootstrapError> {
-    match Record::later_than(data_dir, member_file)? {
+    match Record::later_than(rollback::stored(data_dir)?.written, member_file)? {
         Some(record) if !record.is_before_restore(data_dir)? => Err(record.older_image(member_file)),
         _ => Ok(()),
     }

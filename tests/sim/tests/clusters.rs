@@ -121,7 +121,7 @@ fn an_only_voter_waits_for_a_member_until_it_answers_or_is_given_up() {
 
 #[test]
 fn only_the_newest_data_directory_is_accepted() {
-    for seed in (1_000_297..=1_000_997).step_by(100).chain([1_000_907, 1_000_917, 1_000_927, 1_000_977]) {
+    for seed in (1_000_297..=1_000_997).step_by(100).chain([1_000_817, 1_000_907, 1_000_917, 1_000_927, 1_000_977]) {
         passes(&[&seed.to_string()], "faults");
     }
 }

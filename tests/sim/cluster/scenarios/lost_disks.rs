@@ -41,7 +41,8 @@ pub async fn emptied() {
     let (load, victim) = (Load::start(&site.nodes, 0), pick(&site.nodes));
     if percent(40) {
         site.start_all().await;
-        sleep(world::up_to(1500)).await;
+        // Founders first listen for three seconds.
+        sleep(Duration::from_millis(2500) + world::up_to(2000)).await;
         faults::inject([faults::crash(pick(&site.nodes))]).await;
     }
     for _ in 0..pick(&[1, 2]) {

@@ -1,4 +1,4 @@
-//! A node starts with a data directory other than its newest one, and no running node could tell it so.
+//! A node starts with a data directory other than its newest one. Its member file must stop it, or else a call from a member.
 
 use everstep_backup::RestoreOptions;
 
@@ -12,9 +12,10 @@ use crate::machines::{self, data_dir, exit_of, image_of, take_image};
 use crate::operator::{bring_up, eventually, seconds, status};
 use crate::site::Site;
 use crate::workers::client;
-use crate::world::{self, require};
+use crate::world::{self, pick, require};
 
 const OLDER_IMAGE: &str = "the node has run with a later one";
+const CALLED: &str = "calls this node as a member";
 
 /// Starts all nodes, and waits until they are the voters of every shard. The status of two nodes always has a problem.
 async fn until_all_vote(site: &Site) {
@@ -39,17 +40,21 @@ async fn recover_first_node(site: &Site) {
     recovery.plan(Vec::new()).and_then(|plan| recovery.run(plan)).expect("it has all shards");
 }
 
+async fn acknowledges_nothing(node: u64) {
+    for _ in 0..10 {
+        let started = load::start_order(client(node), "again", "nobody").await;
+        require(started.is_err(), "safety", || format!("n{node} accepts writes"));
+        seconds(1).await;
+    }
+}
+
 /// Starts the nodes, and requires that each stops for this reason before it has acknowledged a start.
 async fn are_refused(site: &Site, nodes: &[u64], why: &str) {
     for &node in nodes {
         world::with(|world| world.machine(node).exit.take());
         site.start(node).await;
     }
-    for _ in 0..10 {
-        let started = load::start_order(client(nodes[0]), "again", "nobody").await;
-        require(started.is_err(), "safety", || format!("n{} accepts writes", nodes[0]));
-        seconds(1).await;
-    }
+    acknowledges_nothing(nodes[0]).await;
     for &node in nodes {
         let exit = exit_of(node).unwrap_or_default();
         require(exit.contains(why), "safety", || format!("n{node} is not refused as it should be: {exit}"));
@@ -187,8 +192,8 @@ pub async fn beside_a_stale_node() {
     are_refused(&site, &[2], OLDER_IMAGE).await;
 }
 
-/// All founders of a cluster that has grown lose their disks, while the later nodes run.
-pub async fn founders_are_emptied() {
+/// All founders of a cluster that has grown lose their disks, or their whole machines, while the later nodes run.
+pub async fn founders_are_emptied(have_member_files: bool) {
     let mut site = Site::new(1..=3, None).with_one_shard();
     bring_up(&site).await;
     add_nodes(&mut site, 2).await;
@@ -196,7 +201,15 @@ pub async fn founders_are_emptied() {
     faults::inject([1, 2, 3].map(Fault::PoweredOff)).await;
     faults::heal();
     (1..=3).for_each(|node| machines::remove(&data_dir(node)));
-    are_refused(&site, &[1, 2, 3], "its data directory is empty").await;
+    if have_member_files {
+        return are_refused(&site, &[1, 2, 3], "its data directory is empty").await;
+    }
+    (1..=3).for_each(machines::forget_member_file);
+    seconds(pick(&[0, 20, 90])).await;
+    site.start_all().await;
+    acknowledges_nothing(1).await;
+    let exits = String::from_iter((1..=3).filter_map(exit_of));
+    require(exits.contains(CALLED), "safety", || format!("no founder is refused: {exits}"));
 }
 
 /// A recovered cluster grows, and is abandoned for the old one. Its first node's directory is then put back, beside a later node.
@@ -251,5 +264,5 @@ pub async fn recovered_twice(survivors: u64, has_member_file: bool) {
     if has_member_file {
         faults::inject([6, 7, 8].map(Fault::Paused)).await;
     }
-    are_refused(&site, &survivors, if has_member_file { OLDER_IMAGE } else { "calls this node as a member" }).await;
+    are_refused(&site, &survivors, if has_member_file { OLDER_IMAGE } else { CALLED }).await;
 }
