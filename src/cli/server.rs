@@ -87,14 +87,20 @@ enum Command {
 #[derive(clap::Args, Default)]
 pub(crate) struct MemberFile {
     /// File by which a node of a cluster notices that its data directory was lost or set back. Keep it on another disk.
-    /// Default: the configuration file's name, with `.member` as its extension.
+    /// Default: the configuration file's name, with `.member` instead of `.toml`.
     #[arg(long, value_name = "FILE", env = "EVERSTEP_MEMBER_FILE")]
     member_file: Option<PathBuf>,
 }
 
 impl MemberFile {
     pub(crate) fn or_beside(&self, config: &Path) -> PathBuf {
-        self.member_file.clone().unwrap_or_else(|| config.with_extension("member"))
+        let mut beside = config.as_os_str().to_owned();
+        // Several nodes may have configurations such as `everstep.1` and `everstep.2`.
+        if config.extension().is_some_and(|extension| extension == "toml") {
+            beside = config.with_extension("").into();
+        }
+        beside.push(".member");
+        self.member_file.clone().unwrap_or(beside.into())
     }
 }
 

@@ -33,8 +33,7 @@ pub use membership::drain::{drain, Draining};
 pub use membership::recover::Recovery;
 pub use membership::survey::RecoveryPlan;
 pub use membership::{
-    has_planned_voters, lack_of_room, lifecycle, member_state, require_newest_image, splits, wait_for_backup,
-    wait_for_successor,
+    has_planned_voters, lack_of_room, lifecycle, member_state, splits, wait_for_backup, wait_for_successor,
 };
 pub use routing::directory::Directory;
 pub use routing::error::RouteError;

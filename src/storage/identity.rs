@@ -33,7 +33,7 @@ pub enum Note {
     Claimed,
     /// Whether this standby's primary has a lease.
     PrimaryHasLease,
-    /// Why this node must not run alone: members that it has forgotten have called it.
+    /// Why this node must not start: it has met members that it has forgotten, or another recovery.
     Called,
     /// The addresses in `join` at the last start.
     Join,
@@ -47,6 +47,8 @@ pub enum Note {
     Recovery,
     /// The UUIDs of the clusters that this node was recovered from, the latest first.
     RecoveredFrom,
+    /// The peer addresses of the nodes that recoveries have given up.
+    Lost,
     /// The ends of this removed node's logs, once its cluster has confirmed that it has them.
     ConfirmedEnds,
     /// The damage that this node has found in its files.
@@ -54,7 +56,7 @@ pub enum Note {
 }
 
 impl Note {
-    const ALL: [Self; 16] = [
+    const ALL: [Self; 17] = [
         Self::Founders,
         Self::Started,
         Self::Standby,
@@ -69,6 +71,7 @@ impl Note {
         Self::Uptime,
         Self::Recovery,
         Self::RecoveredFrom,
+        Self::Lost,
         Self::ConfirmedEnds,
         Self::Damaged,
     ];
@@ -89,6 +92,7 @@ impl Note {
             Self::Uptime => "uptime",
             Self::Recovery => "recovery",
             Self::RecoveredFrom => "recovered-from",
+            Self::Lost => "lost-nodes",
             Self::ConfirmedEnds => "confirmed-ends",
             Self::Damaged => "damaged",
         }
@@ -189,7 +193,7 @@ pub fn record_cluster(directory: &Path, text: &str) -> Result<(), StoreError> {
 
 /// Reads a small file outside the data directory.
 pub fn read_marker(path: &Path) -> Result<Option<String>, StoreError> {
-    note(Path::new(""), &path.to_string_lossy())
+    note(Path::new(""), &path.to_string_lossy()).map_err(of_marker)
 }
 
 /// Durably gives a file this text, or removes it.
@@ -199,6 +203,14 @@ pub fn set_marker(path: &Path, text: Option<&str>) -> Result<(), StoreError> {
         Some(_) if read_marker(path)?.as_deref() == text => Ok(()),
         Some(text) => write_small_file(&directory, &name, text),
         None => remove_note(&directory, &name),
+    }
+    .map_err(of_marker)
+}
+
+fn of_marker(error: StoreError) -> StoreError {
+    match error {
+        StoreError::Io { why, .. } => StoreError::io("file system", why),
+        other => other,
     }
 }
 

@@ -115,6 +115,10 @@ async fn a_cluster_is_recovered_from_a_single_surviving_node() {
     assert_eq!((plan.lost.as_slice(), plan.kept.len()), ([1, 3].as_slice(), 4));
     let neighbours = Neighbours::new(&left, Connector::new(None));
     recovery.require_lost(&plan, &neighbours).await.expect_err("the others still run");
+    let mut of_an_older_time = recovery.plan(Vec::new()).expect("it has all shards");
+    of_an_older_time.lost.clear();
+    let named = recovery.require_lost(&of_an_older_time, &Neighbours::new(&configs[1], Connector::new(None))).await;
+    assert!(named.is_err_and(|why| why.to_string().contains("which `peers` or `join` names")));
     join_all(nodes.into_iter().map(Node::shutdown)).await;
     assert_eq!(recovery.require_lost(&plan, &neighbours).await.expect("they are off"), [0; 0]);
     recovery.run(plan).expect("it is written");

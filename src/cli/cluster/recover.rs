@@ -7,7 +7,7 @@ use everstep_backup::{self as backup, Succeeded};
 use everstep_base::config::Config;
 use everstep_base::tls::{Connector, Section};
 use everstep_cluster::lifecycle::Neighbours;
-use everstep_cluster::{require_newest_image, BootstrapError, Recovery, RecoveryPlan};
+use everstep_cluster::{BootstrapError, Recovery, RecoveryPlan};
 use prost::Message;
 use proto::everstep::admin::v1::Survey;
 
@@ -55,7 +55,8 @@ impl Recover {
             }
             opened => opened.with_context(|| format!("cannot recover node {node}"))?,
         };
-        require_newest_image(&config.data_dir, &self.member_file.or_beside(&self.config))
+        recovery
+            .require_newest_image(&self.member_file.or_beside(&self.config))
             .with_context(|| format!("cannot recover node {node}"))?;
         self.warn_of_damage(&recovery);
         if let Some(path) = &self.survey {

@@ -70,6 +70,8 @@ impl AdminService {
             peer_addresses: members.into_iter().map(|member| member.peer_address).collect(),
             hashes: hashes.into_iter().map(|(shard, entries)| (shard, admin::AppliedHashes { entries })).collect(),
             committed: committed.map_err(|error| Status::unavailable(error.to_string()))?,
+            recovered_from: membership::begun_recoveries(&self.server)
+                .map_err(|error| Status::unavailable(error.to_string()))?,
             splits,
             opening: cluster.is_none() && self.server.is_opening(),
             cluster_id: cluster.map(|cluster| cluster.cluster_id.clone()).unwrap_or_default(),

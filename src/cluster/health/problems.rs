@@ -180,7 +180,7 @@ fn threats_to_writes(node: &NodeStatus, nodes: usize) -> Vec<String> {
              stop one of them"
         ));
     }
-    if nodes > 1 && lacks_member_file {
+    if lacks_member_file {
         threats.push(format!(
             "node {id} cannot write its member file, and could run another cluster if its data were lost or set back: restart it with \
              a writable --member-file once this is the only problem"

@@ -148,7 +148,7 @@ pub(super) async fn refuse_caller(server: &Server, caller: u64) -> BootstrapErro
 }
 
 /// Also refuses the later starts, at which no member may be in reach.
-async fn refuse(server: &Server, why: String) -> BootstrapError {
+pub(super) async fn refuse(server: &Server, why: String) -> BootstrapError {
     server.write_note(Note::Called, why.clone()).await.map_or_else(Into::into, |()| refusal(server, &why))
 }
 

@@ -28,7 +28,7 @@ use statemachine::{op, state, tables, Format, Rule};
 use tokio::time::{sleep, timeout, Instant};
 
 use super::only_voter::StoredMembers;
-use super::{alone, founding, member_file, only_voter, origin, replicas, Admission};
+use super::{alone, founding, member_file, only_voter, origin, replicas, rival_recovery, Admission};
 use crate::admin::{access, time_zones};
 use crate::{health, RouteError, Server, Target, SYSTEM_SHARD};
 
@@ -87,10 +87,11 @@ pub async fn bootstrap(server: &Arc<Server>, plan: &Bootstrap) -> Result<(), Boo
     health::damage::refusal(&plan.data_dir)?.map_or(Ok(()), |why| Err(BootstrapError::Refused(why)))?;
     member_file::check(server, plan)?;
     alone::refuse_if_called(server)?;
-    server.directory.peers.identity().set_lineage(super::recover::lineage(server)?);
+    server.directory.peers.identity().set_lineage(rival_recovery::lineage(server)?);
     super::recover::finish(server, &[other_addresses(server, plan), plan.pods.clone()].concat()).await?;
     let earlier = origin::load(server, plan).await?;
     super::superseded::refuse_if_given_up(&plan.data_dir, server.directory.uuid().as_deref())?;
+    rival_recovery::ask_lost_nodes(server).await?;
     let members = StoredMembers::read(server).await?;
     only_voter::ask_members(server, plan, &members).await?;
     // These tasks call other nodes, which refuse a call without the origin. They cannot wait for the end of bootstrap,

@@ -83,7 +83,7 @@ pub(crate) enum Answer {
     Silence,
 }
 
-async fn ask_again(address: &str, server: &Server) -> Option<GreetResponse> {
+pub(super) async fn ask_again(address: &str, server: &Server) -> Option<GreetResponse> {
     for _ in 0..GREETINGS_MAX {
         match greet_address(address, server).await {
             Answer::Greeting(answer) => return Some(*answer),

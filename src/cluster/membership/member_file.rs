@@ -15,6 +15,7 @@ use everstep_base::blocking;
 use everstep_base::simulation::{self, Safeguard};
 use everstep_base::telemetry::throttle::Throttle;
 use everstep_storage::identity::{self, Note};
+use proto::everstep::admin::v1::Survey;
 
 use super::bootstrap::{Bootstrap, BootstrapError};
 use super::{list, origin};
@@ -22,29 +23,36 @@ use crate::health::rollback;
 use crate::{Server, SYSTEM_SHARD};
 
 const WARNING_INTERVAL: Duration = Duration::from_secs(24 * 3600);
-const WRITTEN: &str = "Latest timestamp of the data directory, in nanoseconds since the epoch:";
+const NODE: &str = "Member file of node";
+const WRITTEN: &str = "Latest timestamp of its data directory, in nanoseconds since the epoch:";
 const MEMBERS: &str = "Other members of its cluster:";
 
 #[derive(Debug, PartialEq, Eq)]
 struct Record {
+    node: u64,
     written: i64,
     members: BTreeSet<u64>,
 }
 
 impl Record {
     fn encode(&self) -> String {
-        format!("{WRITTEN} {}\n{MEMBERS} {}", self.written, list(&self.members))
+        format!("{NODE} {}\n{WRITTEN} {}\n{MEMBERS} {}", self.node, self.written, list(&self.members))
     }
 
     fn decode(text: &str) -> Option<Self> {
-        let (written, members) = text.strip_prefix(WRITTEN)?.split_once(MEMBERS)?;
+        let (node, rest) = text.strip_prefix(NODE)?.split_once(WRITTEN)?;
+        let (written, members) = rest.split_once(MEMBERS)?;
         let members = members.split_whitespace().map(|node| node.trim_end_matches(',').parse().ok());
-        Some(Self { written: written.trim().parse().ok()?, members: members.collect::<Option<_>>()? })
+        Some(Self {
+            node: node.trim().parse().ok()?,
+            written: written.trim().parse().ok()?,
+            members: members.collect::<Option<_>>()?,
+        })
     }
 
     /// Returns the file's record if it is later than a directory's timestamp.
     fn later_than(written: i64, path: &Path) -> Result<Option<Self>, BootstrapError> {
-        let Some(text) = identity::read_marker(path)?.filter(|text| !text.is_empty()) else { return Ok(None) };
+        let Some(text) = identity::read_marker(path)? else { return Ok(None) };
         let record = Self::decode(&text).ok_or_else(|| {
             BootstrapError::Refused(format!(
                 "{} is damaged, or no member file: check --member-file. If the data directory is this node's newest one, delete \
@@ -55,16 +63,31 @@ impl Record {
         Ok((record.written > written && !simulation::omits(Safeguard::MemberFile)).then_some(record))
     }
 
-    fn is_before_restore(&self, data_dir: &Path) -> Result<bool, BootstrapError> {
-        Ok(Note::Restored.read(data_dir)?.and_then(|text| text.parse().ok()) > Some(self.written))
-    }
-
-    fn older_image(&self, path: &Path) -> BootstrapError {
-        self.refusal(
+    /// Fails unless a directory that lacks the timestamp was restored since, and its cluster takes the place of all former members.
+    fn require_restored(
+        &self,
+        node: u64,
+        data_dir: &Path,
+        path: &Path,
+        nodes: &BTreeSet<u64>,
+    ) -> Result<(), BootstrapError> {
+        let is_restored = Note::Restored.read(data_dir)?.and_then(|text| text.parse().ok()) > Some(self.written);
+        let why = if is_restored && self.members.is_subset(nodes) {
+            return Ok(());
+        } else if is_restored {
+            "this node was restored, and its former cluster may still accept writes. To go on with the restored one"
+        } else if node == self.node {
             "this data directory is an older image: the node has run with a later one. Put back the newest one, or replace the \
-             node. To give up the later writes",
-            path,
-        )
+             node. To give up the later writes"
+        } else {
+            return Err(BootstrapError::Refused(format!(
+                "node {} has written {} since node {node} has last run: check node_id and data_dir, or give each node a \
+                 --member-file of its own",
+                self.node,
+                path.display()
+            )));
+        };
+        Err(self.refusal(why, path))
     }
 
     fn refusal(&self, why: &str, path: &Path) -> BootstrapError {
@@ -82,34 +105,27 @@ impl Record {
     }
 }
 
-/// Fails if the directory is older than the file, or would begin a new cluster beside members that the file names.
+/// Fails if the directory is older than the file, or would begin a new cluster beside members that the file names. A new cluster
+/// waits for its `peers`, so it cannot run beside those.
 pub(super) fn check(server: &Server, plan: &Bootstrap) -> Result<(), BootstrapError> {
     let Some(path) = &plan.member_file else { return Ok(()) };
     let Some(record) = Record::later_than(server.uptimes.written_before_start(), path)? else { return Ok(()) };
-    // A new cluster waits for its `peers`, so it cannot run beside them.
-    let are_all_peers = record.members.is_subset(&plan.voters);
-    let why = if !server.groups.has_data(SYSTEM_SHARD) {
-        if !plan.join.is_empty() || (are_all_peers && !server.metadata.names_no_member) {
-            return Ok(());
-        }
-        "this node was a member of a cluster, but its data directory is empty: check data_dir, or start with another node_id and \
-         `join`. To begin another cluster"
-    } else if !record.is_before_restore(&plan.data_dir)? {
-        return Err(record.older_image(path));
-    } else if are_all_peers {
+    if server.groups.has_data(SYSTEM_SHARD) {
+        return record.require_restored(server.directory.this_node(), &plan.data_dir, path, &plan.voters);
+    }
+    if !plan.join.is_empty() || (record.members.is_subset(&plan.voters) && !server.metadata.names_no_member) {
         return Ok(());
-    } else {
-        "this node was restored, and its former cluster may still accept writes. To go on with the restored one"
-    };
+    }
+    let why =
+        "this node was a member of a cluster, but its data directory is empty: check data_dir, or start with another \
+               node_id and `join`. To begin another cluster";
     Err(record.refusal(why, path))
 }
 
-/// Fails if the directory of a stopped node is older than its member file.
-pub fn require_newest_image(data_dir: &Path, member_file: &Path) -> Result<(), BootstrapError> {
-    match Record::later_than(rollback::stored(data_dir)?.written, member_file)? {
-        Some(record) if !record.is_before_restore(data_dir)? => Err(record.older_image(member_file)),
-        _ => Ok(()),
-    }
+/// Checks a stopped node in the same way. The operator has to vouch for the survey's members.
+pub(super) fn check_for_recovery(data_dir: &Path, path: &Path, survey: &Survey) -> Result<(), BootstrapError> {
+    let Some(record) = Record::later_than(rollback::stored(data_dir)?.written, path)? else { return Ok(()) };
+    record.require_restored(survey.node_id, data_dir, path, &survey.members.iter().copied().collect())
 }
 
 /// Returns whether an image of this node may need no other node to accept writes. A recovered or restored cluster has no founders.
@@ -124,6 +140,7 @@ fn may_have_been_alone(server: &Server) -> bool {
 pub(super) async fn keep(server: Arc<Server>, path: PathBuf) {
     let (mut changed, warnings) = (server.directory.row_versions.watch_cluster(), Throttle::new(WARNING_INTERVAL));
     let (mut is_kept, mut was_alone) = (path.exists(), false);
+    let node = server.directory.this_node();
     changed.mark_changed();
     loop {
         let has_changed = tokio::select! {
@@ -134,7 +151,7 @@ pub(super) async fn keep(server: Arc<Server>, path: PathBuf) {
             continue;
         }
         let mut members = BTreeSet::from_iter(server.directory.rows().nodes.iter().copied());
-        members.remove(&server.directory.this_node());
+        members.remove(&node);
         was_alone |= may_have_been_alone(&server);
         is_kept |= !members.is_empty() || server.directory.cluster().is_some_and(|cluster| cluster.recovered != 0);
         if !is_kept {
@@ -144,7 +161,7 @@ pub(super) async fn keep(server: Arc<Server>, path: PathBuf) {
         if has_changed {
             server.write_uptime().await;
         }
-        let (path, text) = (path.clone(), Record { written: server.uptimes.own().written, members }.encode());
+        let (path, text) = (path.clone(), Record { node, written: server.uptimes.own().written, members }.encode());
         let Ok(written) = blocking::spawn(move || identity::set_marker(&path, Some(&text))).await else { continue };
         // Nodes of earlier versions may have a read-only configuration, which is a problem only where one image makes a cluster.
         server.lacks_member_file.store(was_alone && written.is_err(), Ordering::Relaxed);
@@ -161,10 +178,10 @@ mod tests {
     #[test]
     fn only_a_whole_record_is_read() {
         for members in [BTreeSet::new(), BTreeSet::from([2, 30])] {
-            let record = Record { written: 17, members };
+            let record = Record { node: 1, written: 17, members };
             let text = record.encode();
             assert_eq!(Record::decode(text.trim()), Some(record));
-            assert_eq!(Record::decode(&text[..WRITTEN.len() + 2]), None);
+            assert_eq!(Record::decode(&text[..text.len() / 2]), None);
             assert_eq!(Record::decode(&text.replace("17", "soon")), None);
         }
     }

@@ -18,13 +18,14 @@ use everstep_storage::{identity, record_cluster, LogId, LogStore, ReplicaDirecto
 use futures::future::join_all;
 use proto::everstep::admin::v1::{GreetResponse, Survey, SurveyedReplica};
 use proto::Message;
+use statemachine::state::Node;
 use statemachine::{op, tables, Format};
 use tokio::time::sleep;
 
 use super::bootstrap::BootstrapError;
 use super::lifecycle::Neighbours;
 use super::survey::RecoveryPlan;
-use super::{admission, alone, handshake, superseded};
+use super::{admission, alone, handshake, member_file, rival_recovery, superseded};
 use crate::health::{removed, rollback};
 use crate::{Server, SYSTEM_SHARD};
 
@@ -102,8 +103,8 @@ impl Recovery {
     /// Returns the lost nodes that may only be cut off, which the operator must fence.
     pub async fn require_lost(&self, plan: &RecoveryPlan, neighbours: &Neighbours) -> Result<Vec<u64>, BootstrapError> {
         let refuse = |why: String| Err(BootstrapError::Refused(why));
-        let nodes = tables::nodes(&self.replicas[&SYSTEM_SHARD].rows())?;
-        let asked = nodes.iter().filter(|node| plan.lost.contains(&node.node_id)).map(|node| async move {
+        let nodes = self.lost_nodes(plan)?;
+        let asked = nodes.iter().map(|node| async move {
             let address = &node.peer_address;
             (node.node_id, tokio::join!(neighbours.greet(address, self.survey.node_id), neighbours.is_stopped(address)))
         });
@@ -119,7 +120,28 @@ impl Recovery {
             }
             silent.retain(|other| *other != node || !is_stopped);
         }
+        // The configuration may name members that have joined since this node has last run.
+        let is_stranger =
+            |its: &GreetResponse| its.cluster_id == neighbours.cluster_id && !plan.survivors.contains(&its.node_id);
+        let mut named = neighbours.greet_all(self.survey.node_id).await.into_iter();
+        if let Some((address, its)) = named.find(|(_, its)| is_stranger(its)) {
+            return refuse(format!(
+                "node {} runs at {address}, which `peers` or `join` names, in a cluster with this name: if that cluster has no \
+                 quorum, stop all its nodes, and recover from them",
+                its.node_id
+            ));
+        }
         Ok(silent)
+    }
+
+    fn lost_nodes(&self, plan: &RecoveryPlan) -> Result<Vec<Node>, BootstrapError> {
+        let nodes = tables::nodes(&self.replicas[&SYSTEM_SHARD].rows())?;
+        Ok(nodes.into_iter().filter(|node| plan.lost.contains(&node.node_id)).collect())
+    }
+
+    /// Fails if the node's member file would refuse the recovered directory.
+    pub fn require_newest_image(&self, member_file: &Path) -> Result<(), BootstrapError> {
+        member_file::check_for_recovery(&self.data_dir, member_file, &self.survey)
     }
 
     /// Plans the recovery from the surveys of all surviving nodes, or from this node alone if there are none.
@@ -161,6 +183,8 @@ impl Recovery {
         uuids.dedup();
         uuids.truncate(RECOVERIES_REMEMBERED);
         identity::Note::RecoveredFrom.write(&self.data_dir, &uuids.join(" "))?;
+        let lost = self.lost_nodes(&plan)?.into_iter().map(|node| node.peer_address);
+        rival_recovery::record_lost(&self.data_dir, lost.collect())?;
         if plan.survivors.len() > 1 {
             identity::Note::Recovery.write(&self.data_dir, &plan.encode())?;
             // The plan keeps no damaged replica, and the other survivors wait for this node.
@@ -196,17 +220,6 @@ pub(crate) fn recovered_from(data_dir: &Path) -> Result<Vec<String>, StoreError>
     Ok(identity::Note::RecoveredFrom.read(data_dir)?.unwrap_or_default().split_whitespace().map(String::from).collect())
 }
 
-/// Returns the UUIDs of a recovered node's present and former clusters, and none for another node.
-pub(super) fn lineage(server: &Server) -> Result<Vec<String>, BootstrapError> {
-    if server.recovered_from.is_empty() {
-        return Ok(Vec::new());
-    }
-    let planned = stored_plan(server.data_dir())?.map(|text| RecoveryPlan::decode(&text)).transpose();
-    let planned = planned.map_err(BootstrapError::Refused)?.map(|plan| plan.uuid);
-    let recorded = identity::recorded_cluster(server.data_dir())?.and_then(|text| Origin::parse(&text).uuid);
-    Ok(server.recovered_from.iter().cloned().chain(planned).chain(recorded).collect())
-}
-
 pub(super) fn stored_plan(data_dir: &Path) -> Result<Option<String>, StoreError> {
     Ok(identity::Note::Recovery.read(data_dir)?.filter(|text| !text.is_empty()))
 }
@@ -227,6 +240,7 @@ pub(super) async fn finish(server: &Server, addresses: &[String]) -> Result<(), 
         })?;
     }
     alone::listen_for_members(server).await?;
+    rival_recovery::ask_lost_nodes(server).await?;
     server.directory.peers.identity().set_origin(origin_of(&plan));
     wait_for_agreement(server, &plan, addresses).await?;
     tracing::warn!(uuid = plan.uuid, "all survivors agree: the recovery begins, and can no longer be canceled");

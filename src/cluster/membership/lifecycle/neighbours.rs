@@ -23,7 +23,7 @@ const KEEPALIVE: Duration = Duration::from_secs(20);
 
 pub struct Neighbours {
     connector: Connector,
-    pub(super) cluster_id: String,
+    pub(crate) cluster_id: String,
     /// Peer address of this node.
     pub(super) own: String,
     /// Peer addresses of all nodes, this one included.
@@ -95,7 +95,7 @@ impl Neighbours {
     }
 
     /// Greets all nodes concurrently. Returns the address and response of each node that belongs to a cluster.
-    pub(super) async fn greet_all(&self, node_id: u64) -> Vec<(&str, GreetResponse)> {
+    pub(crate) async fn greet_all(&self, node_id: u64) -> Vec<(&str, GreetResponse)> {
         let answers = join_all(self.addresses.iter().map(|address| self.greet(address, node_id))).await;
         self.addresses.iter().zip(answers).filter_map(|(address, answer)| Some((address.as_str(), answer?))).collect()
     }

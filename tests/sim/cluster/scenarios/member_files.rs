@@ -40,9 +40,22 @@ async fn recover_first_node(site: &Site) {
     recovery.plan(Vec::new()).and_then(|plan| recovery.run(plan)).expect("it has all shards");
 }
 
+fn recover(site: &Site) {
+    if let [node] = site.nodes[..] {
+        let recovery = open_for_recovery(site, node);
+        recovery.plan(Vec::new()).and_then(|plan| recovery.run(plan)).expect("it has all shards");
+    } else {
+        recover_all(site);
+    }
+}
+
+async fn start_order(node: u64, id: &str) -> Result<(), String> {
+    load::start_order(client(node), id, "nobody").await.map(drop).map_err(|error| error.to_string())
+}
+
 async fn acknowledges_nothing(node: u64) {
     for _ in 0..10 {
-        let started = load::start_order(client(node), "again", "nobody").await;
+        let started = start_order(node, "again").await;
         require(started.is_err(), "safety", || format!("n{node} accepts writes"));
         seconds(1).await;
     }
@@ -184,7 +197,7 @@ pub async fn beside_a_stale_node() {
     faults::inject([Fault::PoweredOff(3)]).await;
     seconds(10).await;
     take_image(2);
-    load::start_order(client(1), "again", "nobody").await.expect("two nodes work");
+    start_order(1, "again").await.expect("two nodes work");
     seconds(5).await;
     power_off(&site).await;
     put_back_directory(2);
@@ -245,13 +258,6 @@ pub async fn recovered_twice(survivors: u64, has_member_file: bool) {
     survivors.iter().copied().for_each(take_image);
     site.forget_founders();
     site.nodes.clone_from(&survivors);
-    let recover = |site: &Site| match survivors.len() {
-        1 => {
-            let recovery = open_for_recovery(site, 1);
-            recovery.plan(Vec::new()).and_then(|plan| recovery.run(plan)).expect("it has all shards");
-        }
-        _ => drop(recover_all(site)),
-    };
     recover(&site);
     site.nodes.extend([6, 7, 8]);
     come_to_rest(&site).await;
@@ -265,4 +271,30 @@ pub async fn recovered_twice(survivors: u64, has_member_file: bool) {
         faults::inject([6, 7, 8].map(Fault::Paused)).await;
     }
     are_refused(&site, &survivors, if has_member_file { OLDER_IMAGE } else { CALLED }).await;
+}
+
+/// The two halves of a cluster are recovered apart. The second one starts while the first serves, or together with it.
+pub async fn recovered_apart(half: u64, is_together: bool) {
+    let site = Site::new(1..=2 * half, None).with_one_shard();
+    site.start_all().await;
+    eventually(60, "progress", async || start_order(1, "first").await).await;
+    seconds(5).await;
+    power_off(&site).await;
+    let [first, second] = [0, 1].map(|parity| {
+        let mut part = Site::new(1..=1, None).with_one_shard();
+        part.forget_founders();
+        part.nodes = site.nodes.iter().copied().filter(|node| node % 2 == parity).collect();
+        recover(&part);
+        part
+    });
+    first.start_all().await;
+    if is_together {
+        second.start_all().await;
+        seconds(20).await;
+        let (one, other) = (start_order(first.nodes[0], "again").await, start_order(second.nodes[0], "again").await);
+        return require(one.is_err() || other.is_err(), "safety", || "both halves accept writes".into());
+    }
+    eventually(60, "progress", async || start_order(first.nodes[0], "again").await).await;
+    are_refused(&second, &second.nodes, "runs as another recovery").await;
+    require(start_order(first.nodes[0], "later").await.is_ok(), "progress", || "the first half has stopped".into());
 }

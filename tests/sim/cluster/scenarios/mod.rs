@@ -170,6 +170,8 @@ async fn of_recoveries(seed: u64) {
         997 => member_files::before_a_join_and_a_recovery().await,
         697 | 797 => member_files::before_a_recovery(seed % 1000 == 797).await,
         907 => member_files::beside_a_stale_node().await,
+        827 | 837 => member_files::recovered_apart(1, seed % 1000 == 837).await,
+        847 | 857 => member_files::recovered_apart(2, seed % 1000 == 857).await,
         817 | 917 => member_files::founders_are_emptied(seed % 1000 == 917).await,
         927 => member_files::of_an_abandoned_cluster().await,
         937 => member_files::recovered_twice(1, true).await,
