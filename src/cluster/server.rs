@@ -17,7 +17,7 @@ use crate::admin::failover::FailoverState;
 use crate::health::links::Links;
 use crate::health::rollback::Uptimes;
 use crate::health::round_trips::RoundTrips;
-use crate::membership::{recover, Founders};
+use crate::membership::{Founders, Past};
 use crate::quarantine::failed_entries::{decide_failed_entries, Undecided};
 use crate::routing::leader_hints::announce;
 use crate::routing::router::Diagnosis;
@@ -35,7 +35,7 @@ pub struct Server {
     pub(crate) draining: Draining,
     pub(crate) alarms: watch::Sender<Alarms>,
     pub(crate) founders: Mutex<Founders>,
-    pub(crate) recovered_from: Vec<String>,
+    pub(crate) past: Mutex<Past>,
     pub(crate) lacks_member_file: AtomicBool,
     pub(crate) has_checked_old_files: AtomicBool,
     pub(crate) links: Links,
@@ -52,7 +52,7 @@ pub struct Server {
 impl Server {
     pub fn new(options: RouterOptions, metadata: NodeMetadata) -> Result<Arc<Self>, StoreError> {
         let founders = Founders::parse(&Note::Founders.read(&metadata.data_dir)?.unwrap_or_default());
-        let recovered_from = recover::recovered_from(&metadata.data_dir)?;
+        let past = Past::load(&metadata.data_dir)?;
         let failover = FailoverState::load(&metadata.data_dir)?;
         options.directory.require_lease(failover.needs_lease(metadata.wants_lease));
         let uptimes = Uptimes::load(&metadata, &options.groups)?;
@@ -75,7 +75,7 @@ impl Server {
             archive_errors: Mutex::default(),
             failover: Mutex::new(failover),
             founders: Mutex::new(founders),
-            recovered_from,
+            past: Mutex::new(past),
             lacks_member_file: AtomicBool::default(),
             has_checked_old_files: AtomicBool::default(),
             links: Links::default(),

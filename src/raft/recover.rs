@@ -104,6 +104,23 @@ impl Replica {
         self.log.bounds().1
     }
 
+    /// Shows `visit` the proposals that the rows lack, and returns the last membership among these entries.
+    pub fn visit_unapplied(&self, mut visit: impl FnMut(bytes::Bytes)) -> Result<Option<RaftMembership>, StoreError> {
+        let (mut next, mut membership) = (self.store.progress().applied.map_or(0, |id| id.index + 1), None);
+        loop {
+            let entries = self.log.read(next, u64::MAX, LOG_READ_BYTES)?;
+            let Some(last) = entries.last() else { return Ok(membership) };
+            next = last.id.index + 1;
+            for entry in entries {
+                match codec::entry_from_store(entry)?.payload {
+                    EntryPayload::Membership(later) => membership = Some(later),
+                    EntryPayload::Normal(command) => visit(command.proposal.clone()),
+                    EntryPayload::Blank => {}
+                }
+            }
+        }
+    }
+
     /// Makes this node the only voter and appends `then`, which is applied after the next start. Returns once both are on disk.
     pub fn make_only_voter(&self, then: Option<Command>) -> Result<(), StoreError> {
         let (done, durable) = mpsc::channel();
@@ -122,23 +139,13 @@ impl Replica {
 impl super::Groups {
     /// Returns whether this node could lead a shard alone, and shows `visit` the proposals that its rows lack. The shard must have been
     /// opened by `stored_rows`, and not started.
-    pub fn is_only_voter(&self, shard: u32, mut visit: impl FnMut(bytes::Bytes)) -> Result<bool, StoreError> {
-        let Some(progress) = self.opened.lock().get(&shard).map(|store| store.progress()) else { return Ok(false) };
-        let (log, mut next) = (self.log_store().shard(shard)?, progress.applied.map_or(0, |id| id.index + 1));
-        let stored = progress.meta.membership.as_deref().map(codec::stored_membership_from_bytes).transpose()?;
-        let mut membership = stored.unwrap_or_default().membership().clone();
-        loop {
-            let entries = log.read(next, u64::MAX, LOG_READ_BYTES)?;
-            let Some(last) = entries.last() else { break };
-            next = last.id.index + 1;
-            for entry in entries {
-                match codec::entry_from_store(entry)?.payload {
-                    EntryPayload::Membership(later) => membership = later,
-                    EntryPayload::Normal(command) => visit(command.proposal.clone()),
-                    EntryPayload::Blank => {}
-                }
-            }
-        }
+    pub fn is_only_voter(&self, shard: u32, visit: impl FnMut(bytes::Bytes)) -> Result<bool, StoreError> {
+        let Some(store) = self.opened.lock().get(&shard).cloned() else { return Ok(false) };
+        let stored =
+            store.progress().meta.membership.as_deref().map(codec::stored_membership_from_bytes).transpose()?;
+        let log = self.log_store().shard(shard)?;
+        let later = Replica::new(self.identity().node, log.clone(), store).visit_unapplied(visit)?;
+        let membership = later.unwrap_or_else(|| stored.unwrap_or_default().membership().clone());
         Ok(membership.voter_ids().eq([self.identity().node])
             && !super::removal::is_before_tombstone(&log, log.bounds().1))
     }

@@ -49,16 +49,7 @@ impl Recover {
     pub(super) async fn run(self) -> anyhow::Result<String> {
         let config = Config::load(&self.config)?;
         let node = config.node_id;
-        let recovery = match Recovery::open(&config.data_dir, node, &config.cluster_id) {
-            Err(BootstrapError::Store(error)) => {
-                bail!("cannot recover node {node}: {error}. See docs/disaster-recovery.md#if-a-survivor-fails")
-            }
-            opened => opened.with_context(|| format!("cannot recover node {node}"))?,
-        };
-        recovery
-            .require_newest_image(&self.member_file.or_beside(&self.config))
-            .with_context(|| format!("cannot recover node {node}"))?;
-        self.warn_of_damage(&recovery);
+        let recovery = self.open(&config)?;
         if let Some(path) = &self.survey {
             fs_err::write(path, encode(recovery.survey()))?;
             return Ok(format!(
@@ -117,6 +108,21 @@ impl Recover {
         Ok(format!(
             "node {node} is now a cluster of its own: remove the other nodes from its `peers`, start it, and add new nodes with `join`"
         ))
+    }
+
+    fn open(&self, config: &Config) -> anyhow::Result<Recovery> {
+        let node = config.node_id;
+        let recovery = match Recovery::open(&config.data_dir, node, &config.cluster_id) {
+            Err(BootstrapError::Store(error)) => {
+                bail!("cannot recover node {node}: {error}. See docs/disaster-recovery.md#if-a-survivor-fails")
+            }
+            opened => opened.with_context(|| format!("cannot recover node {node}"))?,
+        };
+        recovery
+            .require_newest_image(&self.member_file.or_beside(&self.config))
+            .with_context(|| format!("cannot recover node {node}"))?;
+        self.warn_of_damage(&recovery);
+        Ok(recovery)
     }
 
     fn warn_of_damage(&self, recovery: &Recovery) {

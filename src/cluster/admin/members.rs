@@ -29,7 +29,8 @@ impl AdminService {
         let origin = self.server.directory.peers.identity().origin();
         let its_origin = Origin::parse(&request.origin);
         let is_ours = origin.agrees(&its_origin);
-        let is_lost = !is_ours && its_origin.uuid.is_some_and(|uuid| self.server.recovered_from.contains(&uuid));
+        let past = self.server.settled_past().map_err(|error| Status::unavailable(error.to_string()))?;
+        let is_lost = !is_ours && its_origin.uuid.is_some_and(|uuid| past.clusters.contains(&uuid));
         // The status reports a member by itself, but not an earlier node with the same id.
         let has_other_directory =
             |it: &state::Member| membership::is_other_directory(&it.incarnation, &request.incarnation);
@@ -66,12 +67,14 @@ impl AdminService {
         let members = if is_plain { Vec::new() } else { self.server.directory.peers.nodes() };
         let state =
             if is_lost { membership::state_name(state::MemberState::Removed) } else { membership::name(member) };
+        let lacks_leader = self.server.directory.leader_of(crate::SYSTEM_SHARD).is_none();
         Ok(admin::GreetResponse {
             peer_addresses: members.into_iter().map(|member| member.peer_address).collect(),
             hashes: hashes.into_iter().map(|(shard, entries)| (shard, admin::AppliedHashes { entries })).collect(),
             committed: committed.map_err(|error| Status::unavailable(error.to_string()))?,
-            recovered_from: membership::begun_recoveries(&self.server)
-                .map_err(|error| Status::unavailable(error.to_string()))?,
+            recovered_from: past.clusters,
+            lost_addresses: past.addresses,
+            accepts_writes: !lacks_leader && self.server.directory.read_only().is_none(),
             splits,
             opening: cluster.is_none() && self.server.is_opening(),
             cluster_id: cluster.map(|cluster| cluster.cluster_id.clone()).unwrap_or_default(),
@@ -86,7 +89,7 @@ impl AdminService {
             founders: self.server.founders.lock().0.clone(),
             uptime: Some(self.server.uptimes.own()),
             is_alone: self.server.directory.peers.nodes().len() <= 1,
-            lacks_leader: self.server.directory.leader_of(crate::SYSTEM_SHARD).is_none(),
+            lacks_leader,
         })
     }
 

@@ -37,7 +37,7 @@ pub(super) async fn look_for_members(
     stored: &StoredMembers,
 ) -> Result<(), BootstrapError> {
     let will_found = !server.groups.has_data(SYSTEM_SHARD) && plan.join.is_empty();
-    let may_be_called = !is_loopback(&server.metadata.node.peer_address) || !server.recovered_from.is_empty();
+    let may_be_called = !is_loopback(&server.metadata.node.peer_address) || server.is_recovered();
     if (will_found || stored.is_only_voter) && plan.voters.len() <= 1 && may_be_called {
         listen_for_members(server).await?;
     }
@@ -133,7 +133,7 @@ async fn unknown_member(server: &Server, plan: &Bootstrap, known: &BTreeSet<u64>
 pub(super) async fn refuse_forgotten_cluster(server: &Server) -> Result<(), BootstrapError> {
     let peers = &server.directory.peers;
     // A recovered node serves without the nodes that its configuration names.
-    let is_alone = peers.nodes().len() <= 1 && (peers.addresses().count() == 0 || !server.recovered_from.is_empty());
+    let is_alone = peers.nodes().len() <= 1 && (peers.addresses().count() == 0 || server.is_recovered());
     match peers.identity().earlier_member().filter(|_| is_alone) {
         Some(caller) => Err(refuse_caller(server, caller).await),
         None => Ok(()),
@@ -154,7 +154,7 @@ pub(super) async fn refuse(server: &Server, why: String) -> BootstrapError {
 
 fn refusal(server: &Server, why: &str) -> BootstrapError {
     BootstrapError::Refused(format!(
-        "{why}. Only this directory has what was written here since: move it aside, and start with another node_id and `join`. \
+        "{why}. Only this side has what was written here since: move this directory aside, and start with another node_id and `join`. \
          To go on without that cluster, stop it or remove this node from it, and delete {}",
         server.data_dir().join(Note::Called.file()).display()
     ))

@@ -84,16 +84,7 @@ pub enum BootstrapError {
 /// Returns when this node has its replicas, every shard has a leader, and the first namespaces exist.
 #[boxed]
 pub async fn bootstrap(server: &Arc<Server>, plan: &Bootstrap) -> Result<(), BootstrapError> {
-    health::damage::refusal(&plan.data_dir)?.map_or(Ok(()), |why| Err(BootstrapError::Refused(why)))?;
-    member_file::check(server, plan)?;
-    alone::refuse_if_called(server)?;
-    server.directory.peers.identity().set_lineage(rival_recovery::lineage(server)?);
-    super::recover::finish(server, &[other_addresses(server, plan), plan.pods.clone()].concat()).await?;
-    let earlier = origin::load(server, plan).await?;
-    super::superseded::refuse_if_given_up(&plan.data_dir, server.directory.uuid().as_deref())?;
-    rival_recovery::ask_lost_nodes(server).await?;
-    let members = StoredMembers::read(server).await?;
-    only_voter::ask_members(server, plan, &members).await?;
+    let (earlier, members) = check_directory(server, plan).await?;
     // These tasks call other nodes, which refuse a call without the origin. They cannot wait for the end of bootstrap,
     // because a joining node may lead a shard before it serves.
     super::keep_members(server);
@@ -115,6 +106,11 @@ pub async fn bootstrap(server: &Arc<Server>, plan: &Bootstrap) -> Result<(), Boo
     // A new node records its start before it can acknowledge anything.
     if !server.groups.has_data(SYSTEM_SHARD) {
         server.write_uptime().await;
+        rival_recovery::inherit(server, &greeted).await?;
+    }
+    if server.is_recovered() {
+        let watch = rival_recovery::watch_lost_nodes(server.clone(), rival_recovery::lineage(server)?);
+        server.tasks.spawn("check of the lost nodes", watch);
     }
     let system = server.start_shard(SYSTEM_SHARD).await?;
     server.write_note(Note::Started, String::new()).await?;
@@ -163,6 +159,22 @@ pub async fn bootstrap(server: &Arc<Server>, plan: &Bootstrap) -> Result<(), Boo
     }
     server.starting_since.lock().take();
     Ok(())
+}
+
+/// Fails if the node must not run with its data directory, and otherwise finishes a recovery. Returns the address at which the node
+/// listened when it last ran, and the members that it knows.
+async fn check_directory(server: &Server, plan: &Bootstrap) -> Result<(Option<String>, StoredMembers), BootstrapError> {
+    health::damage::refusal(&plan.data_dir)?.map_or(Ok(()), |why| Err(BootstrapError::Refused(why)))?;
+    member_file::check(server, plan)?;
+    alone::refuse_if_called(server)?;
+    server.directory.peers.identity().set_lineage(rival_recovery::lineage(server)?);
+    super::recover::finish(server, &plan.voters, &[other_addresses(server, plan), plan.pods.clone()].concat()).await?;
+    let earlier = origin::load(server, plan).await?;
+    super::superseded::refuse_if_given_up(&plan.data_dir, server.directory.uuid().as_deref())?;
+    rival_recovery::ask_lost_nodes(server).await?;
+    let members = StoredMembers::read(server).await?;
+    only_voter::ask_members(server, plan, &members).await?;
+    Ok((earlier, members))
 }
 
 fn create_namespaces_later(server: &Arc<Server>, plan: &Bootstrap) {

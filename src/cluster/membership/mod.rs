@@ -60,7 +60,7 @@ pub(crate) use pacing::room_for_all;
 pub use pacing::{lack_of_room, wait_for_successor};
 pub(crate) use request_checks::{draining, goal_without, removal, survival, transfer, Objection};
 pub(crate) use revived_parent::last_hashes;
-pub(crate) use rival_recovery::begun_recoveries;
+pub(crate) use rival_recovery::Past;
 pub(crate) use rows::Rows;
 use statemachine::state::{Member, MemberState};
 

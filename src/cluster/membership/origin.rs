@@ -67,7 +67,7 @@ pub(crate) async fn load(server: &Server, plan: &Bootstrap) -> Result<Option<Str
 
 /// Refuses the first start after a recovery if `peers` still lists lost nodes. Those nodes may come back or be
 /// recovered as well, and two clusters must not serve under the same `peers` list.
-fn refuse_lost_peers(node: u64, peers: &BTreeSet<u64>) -> Result<(), BootstrapError> {
+pub(super) fn refuse_lost_peers(node: u64, peers: &BTreeSet<u64>) -> Result<(), BootstrapError> {
     let lost: BTreeSet<u64> = peers.iter().copied().filter(|peer| *peer != node).collect();
     if lost.is_empty() {
         return Ok(());

@@ -6,7 +6,7 @@
 //! workflows request again what they are waiting for (`statemachine::resync`). The cluster gets a new UUID, so that
 //! lost nodes that come back cannot talk to it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -18,20 +18,19 @@ use everstep_storage::{identity, record_cluster, LogId, LogStore, ReplicaDirecto
 use futures::future::join_all;
 use proto::everstep::admin::v1::{GreetResponse, Survey, SurveyedReplica};
 use proto::Message;
-use statemachine::state::Node;
+use statemachine::state::{MemberState, Node};
 use statemachine::{op, tables, Format};
 use tokio::time::sleep;
 
 use super::bootstrap::BootstrapError;
 use super::lifecycle::Neighbours;
 use super::survey::RecoveryPlan;
-use super::{admission, alone, handshake, member_file, rival_recovery, superseded};
+use super::{admission, alone, handshake, member_file, origin, rival_recovery, superseded, Past};
 use crate::health::{removed, rollback};
 use crate::{Server, SYSTEM_SHARD};
 
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 const ROUNDS_PER_WARNING: u64 = 20;
-const RECOVERIES_REMEMBERED: usize = 16;
 const LOG_READ_BYTES: usize = 4 << 20;
 const NO_CLUSTER: &str = "the node's data does not contain the cluster: it had not finished joining";
 const HALF_RECOVERED: &str =
@@ -72,6 +71,11 @@ impl Recovery {
         let system = stopped.replica(SYSTEM_SHARD)?.ok_or_else(no_cluster)?;
         let mut survey = Survey { node_id, ..describe(&stopped, &system, cluster_id)?.ok_or_else(no_cluster)? };
         superseded::refuse_if_given_up(data_dir, Some(&survey.uuid))?;
+        if is_removed(&system, node_id)? {
+            return Err(refused(
+                "it was removed from its cluster: recover from the members, or restore the backup".into(),
+            ));
+        }
         let mut replicas = BTreeMap::from([(SYSTEM_SHARD, system)]);
         for shard in stopped.shards().into_iter().filter(|shard| *shard != SYSTEM_SHARD) {
             replicas.extend(stopped.replica(shard)?.map(|replica| (shard, replica)));
@@ -178,13 +182,8 @@ impl Recovery {
 
     /// Recovers a single survivor, or stores the plan for the next start. Can be repeated after a crash.
     pub fn run(mut self, plan: RecoveryPlan) -> Result<(), BootstrapError> {
-        let mut uuids = recovered_from(&self.data_dir)?;
-        uuids.insert(0, self.survey.uuid.clone());
-        uuids.dedup();
-        uuids.truncate(RECOVERIES_REMEMBERED);
-        identity::Note::RecoveredFrom.write(&self.data_dir, &uuids.join(" "))?;
-        let lost = self.lost_nodes(&plan)?.into_iter().map(|node| node.peer_address);
-        rival_recovery::record_lost(&self.data_dir, lost.collect())?;
+        let addresses = self.lost_nodes(&plan)?.into_iter().map(|node| node.peer_address).collect();
+        Past { clusters: vec![self.survey.uuid.clone()], addresses }.add_to(&self.data_dir)?;
         if plan.survivors.len() > 1 {
             identity::Note::Recovery.write(&self.data_dir, &plan.encode())?;
             // The plan keeps no damaged replica, and the other survivors wait for this node.
@@ -215,9 +214,14 @@ fn verify(replica: &Replica, logs: &LogStore, shard: u32) -> Result<(), StoreErr
     replica.store().verify_files(&Default::default())
 }
 
-/// Returns the UUIDs of the clusters that a node was recovered from. Their nodes are given up, also those that it has never heard of.
-pub(crate) fn recovered_from(data_dir: &Path) -> Result<Vec<String>, StoreError> {
-    Ok(identity::Note::RecoveredFrom.read(data_dir)?.unwrap_or_default().split_whitespace().map(String::from).collect())
+/// Returns whether the system shard has removed the node, or will once its log is applied.
+fn is_removed(system: &Replica, node: u64) -> Result<bool, BootstrapError> {
+    let mut is_removed = tables::member(&system.rows(), node)?.is_some_and(|it| it.state() == MemberState::Removed);
+    system.visit_unapplied(|proposal| {
+        let kind = op::Proposal::decode(proposal).ok().and_then(|proposal| proposal.op?.kind);
+        is_removed |= matches!(kind, Some(op::op::Kind::FinishNode(finish)) if finish.node_id == node);
+    })?;
+    Ok(is_removed)
 }
 
 pub(super) fn stored_plan(data_dir: &Path) -> Result<Option<String>, StoreError> {
@@ -226,10 +230,11 @@ pub(super) fn stored_plan(data_dir: &Path) -> Result<Option<String>, StoreError>
 
 /// Carries out a stored plan, if there is one. Until all survivors at `addresses` have the same plan, it changes nothing,
 /// because nodes with different plans could delete all replicas of a shard between them.
-pub(super) async fn finish(server: &Server, addresses: &[String]) -> Result<(), BootstrapError> {
+pub(super) async fn finish(server: &Server, peers: &BTreeSet<u64>, addresses: &[String]) -> Result<(), BootstrapError> {
     let Some(text) = stored_plan(server.data_dir())? else { return Ok(()) };
     let (plan, this_node) =
         (RecoveryPlan::decode(&text).map_err(BootstrapError::Refused)?, server.directory.this_node());
+    origin::refuse_lost_peers(this_node, peers)?;
     // Once this node has agreed, the others delete their replicas of these shards.
     for (&shard, kept) in plan.kept.iter().filter(|(_, kept)| kept.node == this_node) {
         require_as_surveyed(server, shard, kept.last).await.map_err(|why| {
@@ -365,7 +370,7 @@ fn describe(stopped: &StoppedNode, system: &Replica, cluster_id: &str) -> Result
         }
     }
     Ok(Some(Survey {
-        uuid: crate::membership::origin::uuid_of(&cluster),
+        uuid: origin::uuid_of(&cluster),
         members: tables::nodes(&rows)?.into_iter().map(|node| node.node_id).collect(),
         first_shards: cluster.data_shards,
         seal_number: tables::shard_row(&rows)?.access.seal_number,

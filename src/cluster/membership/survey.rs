@@ -41,7 +41,7 @@ impl RecoveryPlan {
         for (one, next) in surveys.iter().zip(surveys.iter().skip(1)) {
             if one.uuid != next.uuid {
                 return Err(format!(
-                    "the surveys of the nodes {} and {} are of different clusters",
+                    "the surveys of the nodes {} and {} are of different clusters: leave out those from before an earlier recovery",
                     one.node_id, next.node_id
                 ));
             }

@@ -127,6 +127,13 @@ fn only_the_newest_data_directory_is_accepted() {
 }
 
 #[test]
+fn a_recovered_cluster_stops_beside_one_that_would_not() {
+    for seed in (1_000_717..=1_000_747).step_by(10) {
+        passes(&[&seed.to_string()], "faults");
+    }
+}
+
+#[test]
 fn a_second_recovery_does_not_run_beside_the_first() {
     for seed in (1_000_827..=1_000_857).step_by(10).chain([1_000_937, 1_000_957, 1_000_967]) {
         passes(&[&seed.to_string()], "faults");

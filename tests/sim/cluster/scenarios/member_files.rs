@@ -14,8 +14,8 @@ use crate::site::Site;
 use crate::workers::client;
 use crate::world::{self, pick, require};
 
-const OLDER_IMAGE: &str = "the node has run with a later one";
-const CALLED: &str = "calls this node as a member";
+pub(super) const OLDER_IMAGE: &str = "the node has run with a later one";
+pub(super) const CALLED: &str = "calls this node as a member";
 
 /// Starts all nodes, and waits until they are the voters of every shard. The status of two nodes always has a problem.
 async fn until_all_vote(site: &Site) {
@@ -29,7 +29,7 @@ async fn until_all_vote(site: &Site) {
     seconds(2).await;
 }
 
-async fn power_off(site: &Site) {
+pub(super) async fn power_off(site: &Site) {
     faults::inject(site.running().into_iter().map(Fault::PoweredOff)).await;
     faults::heal();
 }
@@ -40,7 +40,7 @@ async fn recover_first_node(site: &Site) {
     recovery.plan(Vec::new()).and_then(|plan| recovery.run(plan)).expect("it has all shards");
 }
 
-fn recover(site: &Site) {
+pub(super) fn recover(site: &Site) {
     if let [node] = site.nodes[..] {
         let recovery = open_for_recovery(site, node);
         recovery.plan(Vec::new()).and_then(|plan| recovery.run(plan)).expect("it has all shards");
@@ -49,7 +49,7 @@ fn recover(site: &Site) {
     }
 }
 
-async fn start_order(node: u64, id: &str) -> Result<(), String> {
+pub(super) async fn start_order(node: u64, id: &str) -> Result<(), String> {
     load::start_order(client(node), id, "nobody").await.map(drop).map_err(|error| error.to_string())
 }
 
@@ -62,7 +62,7 @@ async fn acknowledges_nothing(node: u64) {
 }
 
 /// Starts the nodes, and requires that each stops for this reason before it has acknowledged a start.
-async fn are_refused(site: &Site, nodes: &[u64], why: &str) {
+pub(super) async fn are_refused(site: &Site, nodes: &[u64], why: &str) {
     for &node in nodes {
         world::with(|world| world.machine(node).exit.take());
         site.start(node).await;
@@ -74,7 +74,7 @@ async fn are_refused(site: &Site, nodes: &[u64], why: &str) {
     }
 }
 
-fn put_back_directory(node: u64) {
+pub(super) fn put_back_directory(node: u64) {
     machines::copy(&image_of(node), &data_dir(node));
 }
 
@@ -247,54 +247,4 @@ pub async fn of_an_abandoned_cluster() {
     put_back_directory(1);
     recovered.start(4).await;
     are_refused(&recovered, &[1], OLDER_IMAGE).await;
-}
-
-/// These survivors are recovered, and three nodes join them. They are then recovered again from copies, while the later nodes run.
-pub async fn recovered_twice(survivors: u64, has_member_file: bool) {
-    let mut site = Site::new(1..=3, None).with_one_shard();
-    bring_up(&site).await;
-    power_off(&site).await;
-    let survivors = Vec::from_iter(1..=survivors);
-    survivors.iter().copied().for_each(take_image);
-    site.forget_founders();
-    site.nodes.clone_from(&survivors);
-    recover(&site);
-    site.nodes.extend([6, 7, 8]);
-    come_to_rest(&site).await;
-    faults::inject(survivors.iter().copied().map(Fault::PoweredOff)).await;
-    faults::heal();
-    seconds(10).await;
-    survivors.iter().copied().for_each(if has_member_file { put_back_directory } else { machines::set_back });
-    site.nodes.clone_from(&survivors);
-    recover(&site);
-    if has_member_file {
-        faults::inject([6, 7, 8].map(Fault::Paused)).await;
-    }
-    are_refused(&site, &survivors, if has_member_file { OLDER_IMAGE } else { CALLED }).await;
-}
-
-/// The two halves of a cluster are recovered apart. The second one starts while the first serves, or together with it.
-pub async fn recovered_apart(half: u64, is_together: bool) {
-    let site = Site::new(1..=2 * half, None).with_one_shard();
-    site.start_all().await;
-    eventually(60, "progress", async || start_order(1, "first").await).await;
-    seconds(5).await;
-    power_off(&site).await;
-    let [first, second] = [0, 1].map(|parity| {
-        let mut part = Site::new(1..=1, None).with_one_shard();
-        part.forget_founders();
-        part.nodes = site.nodes.iter().copied().filter(|node| node % 2 == parity).collect();
-        recover(&part);
-        part
-    });
-    first.start_all().await;
-    if is_together {
-        second.start_all().await;
-        seconds(20).await;
-        let (one, other) = (start_order(first.nodes[0], "again").await, start_order(second.nodes[0], "again").await);
-        return require(one.is_err() || other.is_err(), "safety", || "both halves accept writes".into());
-    }
-    eventually(60, "progress", async || start_order(first.nodes[0], "again").await).await;
-    are_refused(&second, &second.nodes, "runs as another recovery").await;
-    require(start_order(first.nodes[0], "later").await.is_ok(), "progress", || "the first half has stopped".into());
 }

@@ -11,6 +11,7 @@ mod member_files;
 mod mishaps;
 mod only_voters;
 mod recoveries;
+mod rival_recoveries;
 mod settings;
 
 use self::last_replicas::{Ending, Witness};
@@ -170,14 +171,17 @@ async fn of_recoveries(seed: u64) {
         997 => member_files::before_a_join_and_a_recovery().await,
         697 | 797 => member_files::before_a_recovery(seed % 1000 == 797).await,
         907 => member_files::beside_a_stale_node().await,
-        827 | 837 => member_files::recovered_apart(1, seed % 1000 == 837).await,
-        847 | 857 => member_files::recovered_apart(2, seed % 1000 == 857).await,
+        717 => rival_recoveries::later_nodes_meet_another_recovery().await,
+        727 | 737 => rival_recoveries::removed_node_is_recovered(seed % 1000 == 737).await,
+        747 => rival_recoveries::lost_nodes_miss_a_moved_survivor().await,
+        827 | 837 => rival_recoveries::recovered_apart(1, seed % 1000 == 837).await,
+        847 | 857 => rival_recoveries::recovered_apart(2, seed % 1000 == 857).await,
         817 | 917 => member_files::founders_are_emptied(seed % 1000 == 917).await,
         927 => member_files::of_an_abandoned_cluster().await,
-        937 => member_files::recovered_twice(1, true).await,
-        947 => member_files::recovered_twice(2, true).await,
-        957 => member_files::recovered_twice(1, false).await,
-        967 => member_files::recovered_twice(2, false).await,
+        937 => rival_recoveries::recovered_twice(1, true).await,
+        947 => rival_recoveries::recovered_twice(2, true).await,
+        957 => rival_recoveries::recovered_twice(1, false).await,
+        967 => rival_recoveries::recovered_twice(2, false).await,
         977 => member_files::of_an_abandoned_recovery().await,
         _ if seed % 100 == 87 => recoveries::survivors_move().await,
         _ if seed % 100 == 97 => recoveries::recovery_undoes_a_split().await,
