@@ -76,6 +76,11 @@ pub async fn set_back(cluster: &Cluster, node: u64) -> anyhow::Result<String> {
     }
     copy_files(&image, &data)?;
     fs_err::remove_dir_all(image)?;
+    // With its member file the node would refuse at once, and the other nodes' checks would not be tested.
+    let member_file = data.with_file_name("everstep.member");
+    if member_file.exists() {
+        fs_err::remove_file(member_file)?;
+    }
     let from = cluster.log_end(node);
     cluster.start_node(node).await?;
     Ok(format!("{node} has an old image: {}", decided(cluster, node, from).await))
