@@ -155,7 +155,8 @@ async fn a_node_that_seems_down_is_asked_again_before_a_removal_is_refused() {
         refused.message(),
         "without node 3 the system shard would have the voters 1 (down), 2: no quorum; bring a node back or replace one first"
     );
-    second.cut_off(CutOffRequest { nodes: vec![1], millis: 1500 }).await.expect("cut off");
+    // The removal asks for 5 s. If node 1 finds a relay just as the cut ends, two checks, 2 s apart, must pass before it drops that.
+    second.cut_off(CutOffRequest { nodes: vec![1], millis: 300 }).await.expect("cut off");
     let note = second
         .remove_node(RemoveNodeRequest { node_id: 3, ..Default::default() })
         .await
