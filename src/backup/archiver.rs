@@ -123,7 +123,7 @@ impl Archiver {
 
     async fn keep_logs(&self, copies: &Copies) {
         loop {
-            let seal_number = self.server.directory.access().seal_number;
+            let (seal_number, members) = (self.server.directory.access().seal_number, self.server.directory.members());
             let (begun, copied) = (Instant::now(), self.copy_logs(copies).await);
             let has_failed = copied.is_err();
             self.report(Some(copies), Part::Logs, copied);
@@ -137,7 +137,9 @@ impl Archiver {
                 let access = self.server.directory.access();
                 let is_switching =
                     access.is_sealed() && (self.server.successor().is_none() || begun.elapsed() >= CLAIMED_INTERVAL);
-                if self.server.has_much_log_to_copy() || is_switching || access.seal_number != seal_number {
+                // A recovery learns from the backup who has joined or was removed.
+                let has_changed = access.seal_number != seal_number || self.server.directory.members() != members;
+                if self.server.has_much_log_to_copy() || is_switching || has_changed {
                     break;
                 }
             }

@@ -254,9 +254,8 @@ impl Copies {
         }));
         logs.iter()
             .for_each(|log| progress[log.shard] = Progress { has_ended: !live.contains(&log.shard), ..log.progress() });
-        self.storage
-            .write_plain(&format!("{}/{PROGRESS}", self.source.uuid), Progress::encode(&progress)?.into())
-            .await?;
+        let object = Progress::encode(&progress, self.source.members())?;
+        self.storage.write_plain(&format!("{}/{PROGRESS}", self.source.uuid), object.into()).await?;
         for (objects, progress) in self.known().stored.shards.iter_mut().zip(progress) {
             objects.progress = Some(progress);
         }

@@ -51,5 +51,5 @@ pub use ranges::{format_time, TimeRange};
 pub use restore::{describe_successor, restore, RestoreOptions, Restored};
 pub use source::{checks_snapshots, Source};
 pub use spread::rebuild_own_shards;
-pub use standby::{claim_for_recovery, follow, Fence, Succeeded, Switch};
+pub use standby::{claim_for_recovery, follow, later_members, Fence, Succeeded, Switch};
 pub use verify::{rehearse, verify, Rehearsal, Verified};

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! <UUID of the cluster>/cluster.json                       its name, the number of its data shards, and their splits
-//! <UUID of the cluster>/progress.json                      how far the latest copy has come in each shard
+//! <UUID of the cluster>/progress.json                      how far the latest copy has come in each shard, and the members
 //! <UUID of the cluster>/claims/<seal number>               the promoted standby, a recovery, or that the seal was undone
 //! <UUID of the cluster>/seals/<seal number>                the cluster used this storage when it was sealed
 //! <UUID of the cluster>/<shard>/files/<hash>               files of snapshots, each stored once
@@ -133,6 +133,21 @@ pub struct Missing {
 struct ProgressFile {
     shards: Vec<Progress>,
     hash: String,
+    /// The cluster's nodes at that time. Version 0.3.0 neither writes nor hashes them.
+    #[serde(default)]
+    members: Vec<u64>,
+}
+
+impl ProgressFile {
+    fn decode(object: &[u8]) -> Option<Self> {
+        serde_json::from_slice::<Self>(object).ok().filter(|file| file.hash == Progress::hash(&file.shards))
+    }
+}
+
+/// Returns the members that `progress.json` names, if the backup has entries of the system shard after `index`.
+pub(super) fn members_after(object: &[u8], index: u64) -> Vec<u64> {
+    let is_later = |file: &ProgressFile| file.shards.first().is_some_and(|system| system.last > index);
+    ProgressFile::decode(object).filter(is_later).map(|file| file.members).unwrap_or_default()
 }
 
 impl Progress {
@@ -141,14 +156,13 @@ impl Progress {
         shards.iter().filter(|shard| !shard.has_ended).map(|shard| shard.until).min().unwrap_or_default()
     }
 
-    pub(super) fn encode(shards: &[Self]) -> serde_json::Result<Vec<u8>> {
-        serde_json::to_vec(&ProgressFile { shards: shards.to_vec(), hash: Self::hash(shards) })
+    pub(super) fn encode(shards: &[Self], members: Vec<u64>) -> serde_json::Result<Vec<u8>> {
+        serde_json::to_vec(&ProgressFile { shards: shards.to_vec(), hash: Self::hash(shards), members })
     }
 
     /// Decodes `progress.json` into each shard's progress. The result is empty if the object is damaged.
     pub(super) fn decode(object: &[u8]) -> Vec<Self> {
-        let file = serde_json::from_slice::<ProgressFile>(object).ok();
-        file.filter(|file| file.hash == Self::hash(&file.shards)).map(|file| file.shards).unwrap_or_default()
+        ProgressFile::decode(object).map(|file| file.shards).unwrap_or_default()
     }
 
     fn hash(shards: &[Self]) -> String {
@@ -282,9 +296,15 @@ mod tests {
     }
 
     #[test]
+    fn only_a_backup_that_is_ahead_of_a_survivor_names_the_members() {
+        let object = Progress::encode(&[Progress { last: 7, ..Progress::default() }], vec![4, 5]).expect("numbers");
+        assert_eq!([members_after(&object, 6), members_after(&object, 7)], [vec![4, 5], vec![]]);
+    }
+
+    #[test]
     fn a_corrupt_progress_file_is_ignored() {
         let shards = [Progress { last: 7, until: 1234, has_ended: false }];
-        let text = String::from_utf8(Progress::encode(&shards).expect("numbers")).expect("JSON");
+        let text = String::from_utf8(Progress::encode(&shards, vec![4, 5]).expect("numbers")).expect("JSON");
         assert_eq!(Progress::decode(text.as_bytes()), shards);
         assert_eq!(Progress::decode(text.replace(":1234", ":9234").as_bytes()), []);
     }

@@ -113,6 +113,10 @@ impl SourceCluster {
         Description::new(status.cluster_id.clone(), splits::first_shards(status), status.splits.clone())
     }
 
+    pub(super) fn members(&self) -> Vec<u64> {
+        self.seen().status.nodes.iter().map(|node| node.node_id).collect()
+    }
+
     /// Returns whether the cluster still has a shard that it has split.
     pub(super) fn has_retired(&self, shard: usize) -> bool {
         self.seen().status.retired_shards.iter().any(|retired| retired.shard as usize == shard)

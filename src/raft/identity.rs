@@ -135,6 +135,10 @@ impl Identity {
         self.known.write().lineage = uuids;
     }
 
+    pub fn is_in_lineage(&self, uuid: &str) -> bool {
+        self.known.read().lineage.iter().any(|known| known == uuid)
+    }
+
     /// Returns whether `set_origin` was called. Before that, other nodes would take this one for a stranger.
     pub fn is_loaded(&self) -> bool {
         self.known.read().is_loaded

@@ -92,7 +92,7 @@ pub use log_hold::{LogHold, LogHoldOptions};
 pub use options::RaftOptions;
 pub use outbound::{OutboundRequests, Paused, UnderWay};
 pub use rebuild::Rebuild;
-pub use recover::{first_membership, Replica, StoppedNode};
+pub use recover::{first_membership, Replica, StoppedNode, LOG_READ_BYTES};
 use statemachine::Effect;
 pub use status::{FollowerStatus, GroupStatus};
 pub use types::Command;

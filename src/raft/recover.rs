@@ -16,7 +16,7 @@ use crate::storage::{
     Vote, FIRST_ENTRY,
 };
 
-const LOG_READ_BYTES: usize = 4 << 20;
+pub const LOG_READ_BYTES: usize = 4 << 20;
 
 /// The stores of a node that is not running. They stay locked, so that the node cannot start meanwhile.
 pub struct StoppedNode {

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{bail, ensure, Context};
+use anyhow::{anyhow, bail, ensure, Context};
 use everstep_backup::{self as backup, Succeeded};
 use everstep_base::config::Config;
 use everstep_base::tls::{Connector, Section};
@@ -76,7 +76,13 @@ impl Recover {
         );
         let connector = Connector::new(Section::for_peers(&config.peer_tls)?.and_then(|section| section.caller));
         let silent = recovery.require_lost(&plan, &Neighbours::new(&config, connector)).await?;
-        self.require_fenced(&plan.survivors, &silent)?;
+        let later = match &config.backup.storage {
+            Some(storage) => backup::later_members(storage, recovery.survey(), &plan).await,
+            None => Ok(Vec::new()),
+        };
+        let unknown = plan.unknown_members(later.as_deref().unwrap_or_default());
+        let unknown = unknown.map_err(|why| anyhow!("cannot recover node {node}: {why}"))?;
+        self.require_fenced(&plan.survivors, &silent, &unknown)?;
         let loss = match is_alone {
             true => warning(node, &plan.lost, &Vec::from_iter(plan.kept.values().map(|kept| kept.last.index))),
             false => warning_for_several(&plan),
@@ -85,19 +91,14 @@ impl Recover {
             &(loss + &kept_replicas(&plan) + MAY_WRITE + if config.backup.storage.is_some() { SEALS } else { "" }),
         )?;
         if let Some(storage) = &config.backup.storage {
-            match backup::claim_for_recovery(storage, recovery.survey(), &plan.survivors, plan.seal_number).await {
-                Err(error) if error.is::<Succeeded>() => return Err(error),
-                Err(error) if recovery.has_standby()? && !self.ignore_storage => bail!(
-                    "cannot check whether the standby was promoted: {error:#}. Try again, or delete all standbys and add --ignore-storage"),
-                Err(error) if self.confirm.yes && !self.ignore_storage => bail!(
-                    "cannot record the recovery in the backup storage, which would seal the lost nodes: {error:#}. Try again, or \
-                     add --ignore-storage"),
-                Err(error) => {
-                    eprintln!("warning: cannot record the recovery in the backup storage: {error:#}");
-                    self.confirm.ask("If a standby was or will be promoted, or the lost nodes run again, both clusters accept writes.\n")?;
+            // A storage that could not name the members must not seal them.
+            let claimed = match later {
+                Ok(_) => {
+                    backup::claim_for_recovery(storage, recovery.survey(), &plan.survivors, plan.seal_number).await
                 }
-                Ok(()) => {}
-            }
+                Err(error) => Err(error),
+            };
+            self.require_claim(claimed, recovery.has_standby()?)?;
         }
         let (uuid, survivors) = (plan.uuid.clone(), list(&plan.survivors));
         recovery.run(plan)?;
@@ -108,6 +109,23 @@ impl Recover {
         Ok(format!(
             "node {node} is now a cluster of its own: remove the other nodes from its `peers`, start it, and add new nodes with `join`"
         ))
+    }
+
+    /// Fails unless the backup storage has recorded the recovery, or the operator does without that.
+    fn require_claim(&self, claimed: anyhow::Result<()>, has_standby: bool) -> anyhow::Result<()> {
+        match claimed {
+            Err(error) if error.is::<Succeeded>() => Err(error),
+            Err(error) if has_standby && !self.ignore_storage => bail!(
+                "cannot check whether the standby was promoted: {error:#}. Try again, or delete all standbys and add --ignore-storage"),
+            Err(error) if self.confirm.yes && !self.ignore_storage => bail!(
+                "cannot record the recovery in the backup storage, which would seal the lost nodes: {error:#}. Try again, or \
+                 add --ignore-storage"),
+            Err(error) => {
+                eprintln!("warning: cannot record the recovery in the backup storage: {error:#}");
+                self.confirm.ask("If a standby was or will be promoted, or the lost nodes run again, both clusters accept writes.\n")
+            }
+            Ok(()) => Ok(()),
+        }
     }
 
     fn open(&self, config: &Config) -> anyhow::Result<Recovery> {
@@ -135,17 +153,25 @@ impl Recover {
         }
     }
 
-    /// Fails unless the operator vouches for each of the lost nodes that is `silent`.
-    fn require_fenced(&self, survivors: &[u64], silent: &[u64]) -> anyhow::Result<()> {
+    /// Fails unless the operator vouches for each of the lost nodes that is `silent`, or `unknown` to the survivors.
+    fn require_fenced(&self, survivors: &[u64], silent: &[u64], unknown: &[u64]) -> anyhow::Result<()> {
         if let Some(survivor) = self.fenced.iter().find(|node| survivors.contains(node)) {
             bail!("--fenced names node {survivor}, which is not lost, but a survivor");
         }
-        if silent.iter().all(|node| self.fenced.contains(node)) {
+        let doubtful = [silent, unknown].concat();
+        if doubtful.iter().all(|node| self.fenced.contains(node)) {
             return Ok(());
         }
-        let ids = list(silent).replace(' ', "");
+        let ids = list(&doubtful).replace(' ', "");
+        let joined = match unknown {
+            [] => String::new(),
+            _ => format!(
+                "The backup shows that the nodes {} have joined since, so the cluster may be healthy.\n",
+                list(unknown)
+            ),
+        };
         let risk = format!(
-            "The nodes {ids} do not answer. If they are only cut off, BOTH sides will accept writes.\n\
+            "{joined}Nothing shows that the nodes {ids} have stopped. If they are only cut off, BOTH sides will accept writes.\n\
              Continue only once they are powered off, or no client or worker can reach them"
         );
         ensure!(!self.confirm.yes, "{risk}, and then add --fenced {ids}");
@@ -224,7 +250,7 @@ mod tests {
                 fenced: fenced.into(),
                 confirm: Confirm { yes: true },
             };
-            command.require_fenced(&[1], &[2, 3]).is_ok()
+            command.require_fenced(&[1], &[2], &[3]).is_ok()
         };
         assert_eq!([&[][..], &[2], &[1, 2, 3], &[3, 2], &[2, 3, 9]].map(is_allowed), [false, false, false, true, true]);
     }

@@ -14,7 +14,7 @@ use tonic::Status;
 
 use super::service::{refused, AdminService, REQUEST_TIMEOUT};
 use crate::health::only_copy;
-use crate::membership::{self, Objection, Rows};
+use crate::membership::{self, Objection, Past, Rows};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// How long to recheck nodes that seem to be down before refusing an operator's request because of them. Such a node
@@ -29,8 +29,11 @@ impl AdminService {
         let origin = self.server.directory.peers.identity().origin();
         let its_origin = Origin::parse(&request.origin);
         let is_ours = origin.agrees(&its_origin);
-        let past = self.server.settled_past().map_err(|error| Status::unavailable(error.to_string()))?;
-        let is_lost = !is_ours && its_origin.uuid.is_some_and(|uuid| past.clusters.contains(&uuid));
+        let recovered_from = self.server.former_clusters().map_err(|error| Status::unavailable(error.to_string()))?;
+        let is_lost = !is_ours && its_origin.uuid.is_some_and(|uuid| recovered_from.contains(&uuid));
+        if is_lost {
+            self.server.note_lost_caller(&request.peer_address);
+        }
         // The status reports a member by itself, but not an earlier node with the same id.
         let has_other_directory =
             |it: &state::Member| membership::is_other_directory(&it.incarnation, &request.incarnation);
@@ -63,17 +66,14 @@ impl AdminService {
             hashes.insert(split.parent, last.map_err(|error| Status::unavailable(error.to_string()))?);
         }
         let committed = blocking::in_place(|| membership::committed(&self.server, &request.committed_of));
-        let is_plain = asked.is_empty() && request.committed_of.is_empty();
-        let members = if is_plain { Vec::new() } else { self.server.directory.peers.nodes() };
         let state =
             if is_lost { membership::state_name(state::MemberState::Removed) } else { membership::name(member) };
         let lacks_leader = self.server.directory.leader_of(crate::SYSTEM_SHARD).is_none();
         Ok(admin::GreetResponse {
-            peer_addresses: members.into_iter().map(|member| member.peer_address).collect(),
+            peer_addresses: self.server.directory.peers.nodes().into_iter().map(|member| member.peer_address).collect(),
             hashes: hashes.into_iter().map(|(shard, entries)| (shard, admin::AppliedHashes { entries })).collect(),
             committed: committed.map_err(|error| Status::unavailable(error.to_string()))?,
-            recovered_from: past.clusters,
-            lost_addresses: past.addresses,
+            recovered_from,
             accepts_writes: !lacks_leader && self.server.directory.read_only().is_none(),
             splits,
             opening: cluster.is_none() && self.server.is_opening(),
@@ -125,7 +125,8 @@ impl AdminService {
         let nodes = self.server.directory.peers.nodes().into_iter();
         let nodes = nodes.map(|node| admin::JoinedNode { node_id: node.node_id, peer_address: node.peer_address });
         let origin = self.server.directory.peers.identity().origin().to_string();
-        Ok(admin::JoinNodeResponse { nodes: nodes.collect(), origin })
+        let Past { clusters: recovered_from, addresses: lost_addresses } = self.server.past.lock().clone();
+        Ok(admin::JoinNodeResponse { nodes: nodes.collect(), origin, recovered_from, lost_addresses })
     }
 
     pub(super) async fn remove_node(&self, request: admin::RemoveNodeRequest) -> Result<admin::ChangeResponse, Status> {

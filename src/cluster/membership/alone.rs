@@ -30,16 +30,21 @@ pub(super) fn refuse_if_called(server: &Server) -> Result<(), BootstrapError> {
     Note::Called.read(server.data_dir())?.map_or(Ok(()), |why| Err(refusal(server, &why)))
 }
 
-/// Must run before any shard starts. On a loopback address only a recovered node listens, so that development servers start at once.
+/// Returns whether a new or lone node listens for a call. On a loopback address only a recovered one does, so that development
+/// servers start at once.
+pub(super) fn may_be_called(server: &Server) -> bool {
+    !is_loopback(&server.metadata.node.peer_address) || server.is_recovered()
+}
+
+/// Must run before any shard starts.
 pub(super) async fn look_for_members(
     server: &Server,
     plan: &Bootstrap,
     stored: &StoredMembers,
 ) -> Result<(), BootstrapError> {
     let will_found = !server.groups.has_data(SYSTEM_SHARD) && plan.join.is_empty();
-    let may_be_called = !is_loopback(&server.metadata.node.peer_address) || server.is_recovered();
-    if (will_found || stored.is_only_voter) && plan.voters.len() <= 1 && may_be_called {
-        listen_for_members(server).await?;
+    if (will_found || stored.is_only_voter) && plan.voters.len() <= 1 && may_be_called(server) {
+        sleep(LISTEN_FOR).await;
     }
     refuse_forgotten_cluster(server).await?;
     // Nobody can join without the system shard's only voter, so it knows all present and former members.
@@ -56,12 +61,6 @@ pub(super) async fn look_for_members(
     // A full disk must not keep the node from starting.
     server.write_note(Note::Join, plan.join.join(" ")).await.ok();
     Ok(())
-}
-
-/// Waits for a call from a cluster that this node has forgotten, and fails if one comes.
-pub(super) async fn listen_for_members(server: &Server) -> Result<(), BootstrapError> {
-    sleep(LISTEN_FOR).await;
-    refuse_forgotten_cluster(server).await
 }
 
 /// Returns the addresses in the configuration's `join`.

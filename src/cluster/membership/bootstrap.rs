@@ -106,11 +106,9 @@ pub async fn bootstrap(server: &Arc<Server>, plan: &Bootstrap) -> Result<(), Boo
     // A new node records its start before it can acknowledge anything.
     if !server.groups.has_data(SYSTEM_SHARD) {
         server.write_uptime().await;
-        rival_recovery::inherit(server, &greeted).await?;
     }
     if server.is_recovered() {
-        let watch = rival_recovery::watch_lost_nodes(server.clone(), rival_recovery::lineage(server)?);
-        server.tasks.spawn("check of the lost nodes", watch);
+        server.tasks.spawn("check of the lost nodes", rival_recovery::watch_lost_nodes(server.clone()));
     }
     let system = server.start_shard(SYSTEM_SHARD).await?;
     server.write_note(Note::Started, String::new()).await?;
@@ -167,7 +165,7 @@ async fn check_directory(server: &Server, plan: &Bootstrap) -> Result<(Option<St
     health::damage::refusal(&plan.data_dir)?.map_or(Ok(()), |why| Err(BootstrapError::Refused(why)))?;
     member_file::check(server, plan)?;
     alone::refuse_if_called(server)?;
-    server.directory.peers.identity().set_lineage(rival_recovery::lineage(server)?);
+    rival_recovery::load_lineage(server)?;
     super::recover::finish(server, &plan.voters, &[other_addresses(server, plan), plan.pods.clone()].concat()).await?;
     let earlier = origin::load(server, plan).await?;
     super::superseded::refuse_if_given_up(&plan.data_dir, server.directory.uuid().as_deref())?;
@@ -240,7 +238,10 @@ pub(super) async fn ask_to_join(
     addresses: &[String],
 ) -> Result<Origin, BootstrapError> {
     match super::join(server, &plan.cluster_id, addresses).await {
-        Ok(origin) => Ok(origin),
+        Ok(joined) => {
+            rival_recovery::inherit(server, &joined)?;
+            Ok(Origin::parse(&joined.origin))
+        }
         // Only a handshake tells a removal from other refusals.
         Err(why) => check_admission_again(server, plan).await.and(Err(BootstrapError::Refused(why))),
     }

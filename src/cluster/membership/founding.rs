@@ -12,7 +12,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use everstep_base::config::address::is_loopback;
 use everstep_base::simulation::{self, Safeguard};
 use everstep_base::telemetry::throttle::Throttle;
 use everstep_storage::identity::Note;
@@ -91,7 +90,7 @@ pub(super) async fn wait_until_recorded(
     let (node, incarnation) = (server.directory.this_node(), &server.metadata.incarnation);
     let (began, warnings, mut previous) = (Instant::now(), Throttle::new(WARNING_INTERVAL), None);
     // A single founder has listened already.
-    let needs_listening = plan.voters.len() > 1 && !is_loopback(&server.metadata.node.peer_address);
+    let needs_listening = plan.voters.len() > 1 && alone::may_be_called(server);
     loop {
         let has_listened = began.elapsed() >= LISTEN_FOR || !needs_listening;
         let caller = server.directory.peers.identity().early_caller();

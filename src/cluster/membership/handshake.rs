@@ -59,9 +59,15 @@ pub(super) async fn greet_and<T>(
         origin: &server.directory.peers.identity().origin(),
         nodes: 1 + if members.is_empty() { server.directory.peers.addresses().count() } else { members.len() },
     };
+    let current = current_addresses(server, &answers);
     let mut relevant = Vec::new();
     for (address, answer) in addresses.iter().zip(answers).filter_map(|(address, it)| Some((address, it?))) {
         server.note_uptime_from(&answer.origin, answer.node_id, answer.started, answer.uptime.as_ref());
+        // Only its members can give up a cluster that runs. Another recovered node now knows this address, and stops itself.
+        let is_recovery = !answer.recovered_from.is_empty() && !own.origin.agrees(&Origin::parse(&answer.origin));
+        if is_recovery && !current.is_empty() && !current.contains(address) {
+            continue;
+        }
         // `peers` and `join` may still name removed nodes, whose machines have found another use.
         let is_of_member = members.is_empty() || members.iter().any(|its| its.contains(address));
         relevant.extend((is_of_member || admission::counts_anywhere(&own, &answer)).then_some(answer));
@@ -70,6 +76,16 @@ pub(super) async fn greet_and<T>(
         superseded::record_given_up(server).await;
     }
     decide(&own, &relevant)
+}
+
+/// Returns the members' addresses if this node's cluster runs. A node that is starting cannot rely on its own rows for them.
+fn current_addresses(server: &Server, answers: &[Option<GreetResponse>]) -> Vec<String> {
+    if server.starting_since.lock().is_none() {
+        return server.directory.peers.addresses().of_members().concat();
+    }
+    let own = server.directory.peers.identity().origin();
+    let writers = answers.iter().flatten().filter(|its| its.accepts_writes && own.agrees(&Origin::parse(&its.origin)));
+    writers.flat_map(|its| its.peer_addresses.clone()).collect()
 }
 
 /// Result of a greeting.

@@ -3,9 +3,8 @@
 
 use std::time::Duration;
 
-use everstep_raft::Origin;
 use proto::everstep::admin::v1::admin_client::AdminClient;
-use proto::everstep::admin::v1::JoinNodeRequest;
+use proto::everstep::admin::v1::{JoinNodeRequest, JoinNodeResponse};
 use statemachine::Format;
 use tokio::time::sleep;
 use tonic::transport::Endpoint;
@@ -17,9 +16,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// Tries the addresses in turn until a member admits this node, and returns the cluster's origin. If a member refuses
-/// the node, returns the reason as an error.
-pub(crate) async fn join(server: &Server, cluster_id: &str, addresses: &[String]) -> Result<Origin, String> {
+/// Tries the addresses in turn until a member admits this node. If a member refuses the node, returns the reason as an error.
+pub(crate) async fn join(server: &Server, cluster_id: &str, addresses: &[String]) -> Result<JoinNodeResponse, String> {
     let node = &server.metadata.node;
     let request = JoinNodeRequest {
         cluster_id: cluster_id.into(),
@@ -35,10 +33,11 @@ pub(crate) async fn join(server: &Server, cluster_id: &str, addresses: &[String]
     loop {
         for address in addresses {
             match ask(server, address, request.clone()).await {
-                Ok((nodes, origin)) => {
-                    server.directory.peers.learn(nodes);
+                Ok(joined) => {
+                    let nodes = joined.nodes.iter().map(|node| (node.node_id, node.peer_address.clone()));
+                    server.directory.peers.learn(nodes.collect());
                     tracing::info!(node = node.node_id, "the cluster admitted this node; catching up");
-                    return Ok(origin);
+                    return Ok(joined);
                 }
                 Err(status) if matches!(status.code(), Code::FailedPrecondition | Code::InvalidArgument) => {
                     return Err(status.message().to_owned());
@@ -50,17 +49,11 @@ pub(crate) async fn join(server: &Server, cluster_id: &str, addresses: &[String]
     }
 }
 
-async fn ask(
-    server: &Server,
-    address: &str,
-    request: JoinNodeRequest,
-) -> Result<(Vec<(u64, String)>, Origin), tonic::Status> {
+async fn ask(server: &Server, address: &str, request: JoinNodeRequest) -> Result<JoinNodeResponse, tonic::Status> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"));
     let endpoint = endpoint.map_err(|error| tonic::Status::unavailable(error.to_string()))?;
     let endpoint = endpoint.connect_timeout(CONNECT_TIMEOUT).timeout(CALL_TIMEOUT);
     let channel = server.directory.peers.connector().connect(&endpoint).await;
     let channel = channel.map_err(|_| tonic::Status::unavailable("no connection"))?;
-    let joined = AdminClient::new(channel).join_node(request).await?.into_inner();
-    let nodes = joined.nodes.into_iter().map(|node| (node.node_id, node.peer_address));
-    Ok((nodes.collect(), Origin::parse(&joined.origin)))
+    Ok(AdminClient::new(channel).join_node(request).await?.into_inner())
 }

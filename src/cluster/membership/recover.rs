@@ -13,7 +13,7 @@ use std::time::Duration;
 use anyhow::{ensure, Context};
 use bytes::Bytes;
 use everstep_base::blocking;
-use everstep_raft::{applied_hash, Command, Origin, Replica, StoppedNode};
+use everstep_raft::{applied_hash, Command, Origin, Replica, StoppedNode, LOG_READ_BYTES};
 use everstep_storage::{identity, record_cluster, LogId, LogStore, ReplicaDirectory, StorageConfig, StoreError};
 use futures::future::join_all;
 use proto::everstep::admin::v1::{GreetResponse, Survey, SurveyedReplica};
@@ -31,7 +31,6 @@ use crate::{Server, SYSTEM_SHARD};
 
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 const ROUNDS_PER_WARNING: u64 = 20;
-const LOG_READ_BYTES: usize = 4 << 20;
 const NO_CLUSTER: &str = "the node's data does not contain the cluster: it had not finished joining";
 const HALF_RECOVERED: &str =
     "the node has begun a recovery: start all survivors with that plan, or put back the copies of \
@@ -244,7 +243,8 @@ pub(super) async fn finish(server: &Server, peers: &BTreeSet<u64>, addresses: &[
             ))
         })?;
     }
-    alone::listen_for_members(server).await?;
+    sleep(alone::LISTEN_FOR).await;
+    alone::refuse_forgotten_cluster(server).await?;
     rival_recovery::ask_lost_nodes(server).await?;
     server.directory.peers.identity().set_origin(origin_of(&plan));
     wait_for_agreement(server, &plan, addresses).await?;

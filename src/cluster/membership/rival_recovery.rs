@@ -13,8 +13,9 @@ use everstep_raft::Origin;
 use everstep_storage::identity::{self, Note};
 use everstep_storage::StoreError;
 use futures::future::join_all;
-use proto::everstep::admin::v1::GreetResponse;
+use proto::everstep::admin::v1::{GreetResponse, JoinNodeResponse};
 use statemachine::state::MemberState;
+use tonic::codegen::http::uri::Authority;
 
 use super::bootstrap::BootstrapError;
 use super::survey::RecoveryPlan;
@@ -23,6 +24,7 @@ use crate::{member_state, Server};
 
 const UUIDS_MAX: usize = 16;
 const ADDRESSES_MAX: usize = 128;
+const ADDRESS_BYTES_MAX: usize = 300;
 const ASK_INTERVAL: Duration = Duration::from_secs(3);
 /// For how many rounds a former cluster may accept writes, because its nodes will stop by themselves.
 const ROUNDS_OF_GRACE: u32 = 5;
@@ -62,61 +64,67 @@ impl Server {
         !self.past.lock().clusters.is_empty()
     }
 
-    /// Returns what this node tells others. A plan does not count, because it can still be changed.
-    pub(crate) fn settled_past(&self) -> Result<Past, StoreError> {
+    /// Returns the UUIDs of the clusters that this node has given up. A plan does not count, because it can still be changed.
+    pub(crate) fn former_clusters(&self) -> Result<Vec<String>, StoreError> {
         let is_settled =
             self.is_recovered() && self.directory.uuid().is_some() && recover::stored_plan(self.data_dir())?.is_none();
-        Ok(if is_settled { self.past.lock().clone() } else { Past::default() })
+        Ok(if is_settled { self.past.lock().clusters.clone() } else { Vec::new() })
     }
-}
 
-/// Copies the past of a recovered cluster from the members that a new node has joined.
-pub(super) async fn inherit(server: &Server, addresses: &[String]) -> Result<(), StoreError> {
-    if !server.directory.peers.identity().origin().founders.is_empty() {
-        return Ok(());
-    }
-    for its in ask(server, addresses).await {
-        if uuid_of(&its) == server.directory.uuid() && !its.recovered_from.is_empty() {
-            let past = Past { clusters: its.recovered_from, addresses: its.lost_addresses };
-            blocking::in_place(|| past.add_to(server.data_dir()))?;
-            *server.past.lock() = Past::load(server.data_dir())?;
+    /// Adds a caller from a former cluster to the nodes that are asked. It may have joined after this node's time.
+    pub(crate) fn note_lost_caller(&self, address: &str) {
+        let addresses = &mut self.past.lock().addresses;
+        let is_valid = address.len() <= ADDRESS_BYTES_MAX && address.parse::<Authority>().is_ok();
+        if is_valid && addresses.len() < ADDRESSES_MAX && addresses.iter().all(|it| it != address) {
+            addresses.push(address.into());
         }
     }
-    Ok(())
 }
 
-/// Returns the UUIDs of a recovered node's present and former clusters, and none for another node.
-pub(super) fn lineage(server: &Server) -> Result<Vec<String>, BootstrapError> {
+/// Stores the past of the cluster that a new node has joined.
+pub(super) fn inherit(server: &Server, joined: &JoinNodeResponse) -> Result<(), StoreError> {
+    let past = Past { clusters: joined.recovered_from.clone(), addresses: joined.lost_addresses.clone() };
+    if past.clusters.is_empty() {
+        return Ok(());
+    }
+    let lineage = past.clusters.iter().cloned().chain(Origin::parse(&joined.origin).uuid).collect();
+    server.directory.peers.identity().set_lineage(lineage);
+    *server.past.lock() = past.clone();
+    blocking::in_place(|| past.add_to(server.data_dir()))
+}
+
+/// Gives a recovered node's identity the UUIDs of its former clusters, and of the present or planned one.
+pub(super) fn load_lineage(server: &Server) -> Result<(), BootstrapError> {
     if !server.is_recovered() {
-        return Ok(Vec::new());
+        return Ok(());
     }
     let planned = recover::stored_plan(server.data_dir())?.map(|text| RecoveryPlan::decode(&text)).transpose();
     let planned = planned.map_err(BootstrapError::Refused)?.map(|plan| plan.uuid);
     let recorded = identity::recorded_cluster(server.data_dir())?.and_then(|text| Origin::parse(&text).uuid);
-    Ok(server.past.lock().clusters.iter().cloned().chain(planned).chain(recorded).collect())
+    let lineage = server.past.lock().clusters.iter().cloned().chain(planned).chain(recorded).collect();
+    server.directory.peers.identity().set_lineage(lineage);
+    Ok(())
 }
 
 /// Fails if a rival runs that will not stop by itself. A node tells of its recovery before it asks, so that of two that start
 /// together, at least one finds the other.
 pub(super) async fn ask_lost_nodes(server: &Server) -> Result<(), BootstrapError> {
-    let lineage = lineage(server)?;
-    let addresses = server.past.lock().addresses.clone();
-    let rival = ask(server, &addresses).await.iter().find_map(|its| lasting_rival(server, &lineage, its));
+    let rival = ask_others(server).await.iter().find_map(|its| lasting_rival(server, its));
     let Some(why) = rival else { return Ok(()) };
     Err(alone::refuse(server, why).await)
 }
 
 /// Stops this node if a rival accepts writes. One that is only starting will find this node. Runs until dropped.
-pub(super) async fn watch_lost_nodes(server: Arc<Server>, lineage: Vec<String>) {
-    let (addresses, mut rounds) = (server.past.lock().addresses.clone(), 0);
+pub(super) async fn watch_lost_nodes(server: Arc<Server>) {
+    let mut rounds = 0;
     let why = loop {
         periodic::wait(ASK_INTERVAL).await;
-        let mut writers = ask(&server, &addresses).await;
+        let mut writers = ask_others(&server).await;
         writers.retain(|its| its.accepts_writes);
-        if let Some(why) = writers.iter().find_map(|its| lasting_rival(&server, &lineage, its)) {
+        if let Some(why) = writers.iter().find_map(|its| lasting_rival(&server, its)) {
             break why;
         }
-        match writers.iter().find(|its| is_former(&server, &lineage, its)) {
+        match writers.iter().find(|its| is_related(&server, its)) {
             Some(its) if rounds >= ROUNDS_OF_GRACE => {
                 break format!(
                     "node {} goes on accepting writes in the cluster that this one was recovered from",
@@ -130,27 +138,26 @@ pub(super) async fn watch_lost_nodes(server: Arc<Server>, lineage: Vec<String>) 
     server.tasks.fail(alone::refuse(&server, why).await.to_string());
 }
 
-fn lasting_rival(server: &Server, lineage: &[String], its: &GreetResponse) -> Option<String> {
-    let (node, is_unknown) = (its.node_id, !lineage.contains(&uuid_of(its)?));
-    if is_unknown && its.recovered_from.iter().any(|uuid| lineage.contains(uuid)) {
-        return Some(format!("node {node} runs as another recovery of this cluster, and both would accept writes"));
+fn lasting_rival(server: &Server, its: &GreetResponse) -> Option<String> {
+    let (node, identity) = (its.node_id, server.directory.peers.identity());
+    if is_related(server, its) {
+        return (its.accepts_writes && member_state(&its.state) == MemberState::Removed).then(|| {
+            format!("node {node} accepts writes in the cluster that this one was recovered from, which has removed this node")
+        });
     }
-    (its.accepts_writes && is_former(server, lineage, its) && member_state(&its.state) == MemberState::Removed)
-        .then(|| format!("node {node} accepts writes in the cluster that this one was recovered from, which has removed this node"))
+    (its.recovered_from.iter().any(|uuid| identity.is_in_lineage(uuid)))
+        .then(|| format!("node {node} runs as another recovery of this cluster, and both would accept writes"))
 }
 
-fn is_former(server: &Server, lineage: &[String], its: &GreetResponse) -> bool {
-    uuid_of(its).is_some_and(|uuid| lineage.contains(&uuid) && Some(uuid) != server.directory.uuid())
+fn is_related(server: &Server, its: &GreetResponse) -> bool {
+    Origin::parse(&its.origin).uuid.is_some_and(|uuid| server.directory.peers.identity().is_in_lineage(&uuid))
 }
 
-fn uuid_of(its: &GreetResponse) -> Option<String> {
-    Origin::parse(&its.origin).uuid
-}
-
-async fn ask(server: &Server, addresses: &[String]) -> Vec<GreetResponse> {
-    join_all(addresses.iter().map(|address| handshake::ask_again(address, server)))
-        .await
-        .into_iter()
-        .flatten()
-        .collect()
+/// Returns the answers from the lost nodes' addresses, except those of this cluster and of nodes without one.
+async fn ask_others(server: &Server) -> Vec<GreetResponse> {
+    let addresses = server.past.lock().addresses.clone();
+    let answers = join_all(addresses.iter().map(|address| handshake::ask_again(address, server))).await;
+    let is_other =
+        |its: &GreetResponse| Origin::parse(&its.origin).uuid.is_some_and(|uuid| Some(uuid) != server.directory.uuid());
+    answers.into_iter().flatten().filter(is_other).collect()
 }

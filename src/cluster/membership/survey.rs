@@ -64,6 +64,19 @@ impl RecoveryPlan {
         Ok(Self { kept, survivors, lost, seal_number: newest.seal_number, uuid, splits, surveys })
     }
 
+    /// Compares the plan with a later list of the members, if there is one. Returns those that no survivor knows, and fails if a
+    /// survivor was removed.
+    pub fn unknown_members(&self, later: &[u64]) -> Result<Vec<u64>, String> {
+        if let Some(removed) = self.survivors.iter().find(|node| !later.is_empty() && !later.contains(node)) {
+            return Err(format!(
+                "the backup shows that node {removed} was removed, and that the cluster has gone on with the nodes {}: recover \
+                 from those if it has no quorum, or restore the backup",
+                list(&later.iter().copied().collect())
+            ));
+        }
+        Ok(later.iter().copied().filter(|node| !self.survivors.contains(node) && !self.lost.contains(node)).collect())
+    }
+
     pub(super) fn time_of_survey(&self, node: u64) -> i64 {
         self.surveys.iter().find(|survey| survey.node_id == node).map_or(0, |survey| survey.time)
     }

@@ -235,6 +235,10 @@ impl Directory {
         nodes.filter(|&node| node == self.this_node() || !self.peers.is_suspect(node)).collect()
     }
 
+    pub fn members(&self) -> Vec<u64> {
+        self.peers.nodes().iter().map(|node| node.node_id).collect()
+    }
+
     /// Records whether an RPC to the node got a response; see [`Directory::alive_nodes`].
     pub fn note_answer(&self, node: u64, answered: bool) {
         self.peers.note_answer(node, answered);

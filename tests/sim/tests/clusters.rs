@@ -134,6 +134,13 @@ fn a_recovered_cluster_stops_beside_one_that_would_not() {
 }
 
 #[test]
+fn a_node_that_was_left_behind_neither_stops_nor_seals_its_cluster() {
+    for seed in ["1000757", "1000767", "1000777", "1000877"] {
+        passes(&[seed], "faults");
+    }
+}
+
+#[test]
 fn a_second_recovery_does_not_run_beside_the_first() {
     for seed in (1_000_827..=1_000_857).step_by(10).chain([1_000_937, 1_000_957, 1_000_967]) {
         passes(&[&seed.to_string()], "faults");

@@ -174,6 +174,8 @@ async fn of_recoveries(seed: u64) {
         717 => rival_recoveries::later_nodes_meet_another_recovery().await,
         727 | 737 => rival_recoveries::removed_node_is_recovered(seed % 1000 == 737).await,
         747 => rival_recoveries::lost_nodes_miss_a_moved_survivor().await,
+        757 | 767 => rival_recoveries::running_cluster_meets_a_removed_node(seed % 1000 == 767).await,
+        777 | 877 => rival_recoveries::backup_names_later_members(seed % 1000 == 877).await,
         827 | 837 => rival_recoveries::recovered_apart(1, seed % 1000 == 837).await,
         847 | 857 => rival_recoveries::recovered_apart(2, seed % 1000 == 857).await,
         817 | 917 => member_files::founders_are_emptied(seed % 1000 == 917).await,

@@ -1,12 +1,15 @@
 //! A recovered cluster meets another one with the same past, because its lost nodes were not kept off.
 
+use everstep_backup::later_members;
 use proto::everstep::admin::v1::RemoveNodeRequest;
 
 use super::growth::come_to_rest;
 use super::member_files::{are_refused, power_off, put_back_directory, recover, start_order, CALLED, OLDER_IMAGE};
+use super::recoveries::open_for_recovery;
+use crate::bucket;
 use crate::faults::{self, Fault};
 use crate::machines::{self, exit_of, take_image, Order};
-use crate::operator::{admin, bring_up, eventually, seconds, within};
+use crate::operator::{admin, bring_up, eventually, seconds, status, within};
 use crate::site::{Site, PEER_PORT};
 use crate::world::require;
 
@@ -116,6 +119,65 @@ pub async fn removed_node_is_recovered(is_first: bool) {
         false => are_refused(&recovered, &[3], "has removed this node").await,
     }
     serves(1, "later").await;
+}
+
+/// Node 3 is down while the nodes 4, 5 and 6 take the place of the others, and of this one if it `is_removed`. Their `join` names it.
+async fn cluster_leaves_a_node_behind(log_every: Option<u64>, is_removed: bool) -> Site {
+    let mut site = Site::new(1..=3, log_every).with_one_shard();
+    bring_up(&site).await;
+    faults::inject([Fault::Terminated(3)]).await;
+    seconds(10).await;
+    faults::heal();
+    site.forget_founders();
+    site.nodes.extend([4, 5, 6]);
+    for node in [4, 5, 6] {
+        site.start(node).await;
+    }
+    for node_id in [3, 2, 1].into_iter().filter(|node| *node != 3 || is_removed) {
+        let request = RemoveNodeRequest { node_id, force: true, ..Default::default() };
+        eventually(90, "progress", async || {
+            let is_member = status(4).await?.nodes.iter().any(|node| node.node_id == node_id);
+            let asked = within(20, admin(4).remove_node(request)).await;
+            (!is_member).then_some(()).ok_or_else(|| format!("n{node_id} is not removed: {asked:?}"))
+        })
+        .await;
+    }
+    seconds(10).await;
+    site
+}
+
+/// A removed node is recovered beside its cluster, of which it knows no address. A member meets it at a restart, or through its
+/// `peers` while it misses another member.
+pub async fn running_cluster_meets_a_removed_node(is_restarted: bool) {
+    let site = cluster_leaves_a_node_behind(None, true).await;
+    if !is_restarted {
+        faults::inject([Fault::Killed(5)]).await;
+        faults::heal();
+        Site::new(3..=6, None).start(5).await;
+        serves(5, "restarted").await;
+    }
+    recovered_alone(3).start(3).await;
+    serves(3, "first").await;
+    faults::inject([Fault::Killed(4)]).await;
+    faults::heal();
+    if is_restarted {
+        site.start(4).await;
+    }
+    stops_within(20, 3, "has removed this node").await;
+    for node in [5, 6].into_iter().chain(is_restarted.then_some(4)) {
+        serves(node, &format!("later-{node}")).await;
+    }
+}
+
+/// Only the backup can tell a node that its cluster has other members by now. Its next regular copy is an hour away.
+pub async fn backup_names_later_members(is_removed: bool) {
+    let site = cluster_leaves_a_node_behind(Some(3600), is_removed).await;
+    let recovery = open_for_recovery(&site, 3);
+    let plan = recovery.plan(Vec::new()).expect("it has all shards");
+    let later = later_members(bucket::LOCATION, recovery.survey(), &plan).await.expect("the bucket works");
+    let unknown = plan.unknown_members(&later);
+    let is_right = if is_removed { unknown.is_err() } else { unknown == Ok(vec![4, 5, 6]) };
+    require(is_right, "safety", || format!("the recovery would seal a healthy cluster: {unknown:?}"));
 }
 
 /// The lost nodes return, and cannot find the survivor, which has moved.
