@@ -35,6 +35,8 @@ pub(super) struct PlanInput {
     pub(super) outgoing: BTreeMap<u32, BTreeSet<u64>>,
     /// Current leaders by shard. The planner prefers to move a follower's vote rather than the leader's.
     pub(super) leaders: BTreeMap<u32, u64>,
+    /// The leaders that an operator has chosen, by shard. Their votes move only to mend a flaw.
+    pub(super) pinned: BTreeMap<u32, u64>,
     /// The number of each data shard's slots, which stands for its load.
     pub(super) slots: BTreeMap<u32, u32>,
     pub(super) disks: Disks,
@@ -123,8 +125,13 @@ impl PlanInput {
         self.slots.get(&shard).map_or(1, |slots| *slots as usize)
     }
 
-    fn leads(&self, shard: u32, node: u64) -> bool {
-        self.leaders.get(&shard) == Some(&node)
+    fn is_pinned(&self, shard: u32, node: u64) -> bool {
+        self.pinned.get(&shard) == Some(&node)
+    }
+
+    /// Ranks the voters of a shard by how much the loss of their vote disturbs it.
+    fn disturbance(&self, shard: u32, node: u64) -> (bool, bool) {
+        (self.is_pinned(shard, node), self.leaders.get(&shard) == Some(&node))
     }
 }
 
@@ -202,7 +209,7 @@ fn fill(plan_input: &PlanInput, shard: u32, load: &dyn Fn(u64) -> usize, voters:
     while voters.len() > voter_count {
         let cost = |&node: &u64| {
             let flaws = plan_input.flaws(&changed(voters, Some(node), None));
-            (plan_input.up.contains(&node), flaws, plan_input.leads(shard, node), Reverse((load(node), node)))
+            (plan_input.up.contains(&node), flaws, plan_input.disturbance(shard, node), Reverse((load(node), node)))
         };
         let Some(node) = voters.iter().copied().min_by_key(cost) else { return };
         // While the fifth node is down, four copies still outlast the loss of two.
@@ -228,7 +235,7 @@ fn improved(
     let moves = spares.into_iter().flat_map(|to| voters.iter().map(move |&from| (from, to)));
     let moves = moves.map(|(from, to)| {
         let after = changed(voters, Some(from), Some(to));
-        let harm = (plan_input.up.contains(&from), plan_input.leads(shard, from));
+        let harm = (plan_input.up.contains(&from), plan_input.disturbance(shard, from));
         (plan_input.flaws(&after), harm, load(to), Reverse(load(from)), after)
     });
     moves.min().filter(|(flaws, ..)| *flaws < plan_input.flaws(voters)).map(|(.., after)| after)
@@ -266,13 +273,16 @@ fn even_out(plan_input: &PlanInput, planned: &mut BTreeMap<u32, BTreeSet<u64>>, 
                 let can_move =
                     voters.contains(&from) && !voters.contains(&to) && shard != SYSTEM_SHARD && !moved.contains(&shard);
                 can_move
+                    && !plan_input.is_pinned(shard, from)
                     && is_worthwhile(difference, plan_input.weight(shard))
                     && plan_input.disks.has_room(to, shard)
                     && !plan_input.disks.is_crowded(to, shard)
             });
             let after = movable.map(|(&shard, voters)| (shard, changed(voters, Some(from), Some(to))));
             let harmless = after.filter(|(shard, after)| plan_input.flaws(after) <= plan_input.flaws(&planned[shard]));
-            harmless.min_by_key(|&(shard, _)| (plan_input.leads(shard, from), shard)).map(|change| (change, from, to))
+            harmless
+                .min_by_key(|&(shard, _)| (plan_input.disturbance(shard, from), shard))
+                .map(|change| (change, from, to))
         });
         let Some(((shard, voters), from, to)) = found else { return };
         *load.entry(from).or_default() -= plan_input.weight(shard);
@@ -309,6 +319,15 @@ mod tests {
         before.leaders = BTreeMap::from([(1, 1), (2, 2), (3, 3)]);
         // Nodes 1 and 2 each give up a shard that they do not lead.
         assert_eq!(voters(&plan(&before)), [vec![1, 2, 3], vec![1, 3, 4], vec![2, 3, 4], vec![1, 2, 3]]);
+    }
+
+    #[test]
+    fn a_pinned_leader_keeps_its_vote_while_the_load_is_evened_out() {
+        let mut now = plan_input(&[1, 2, 3, 4, 5, 6], &[[1, 2, 3].as_slice(); 5]);
+        now.pinned = (1..5).map(|shard| (shard, 3)).collect();
+        settle(&mut now);
+        assert!((1..5).all(|shard| now.voters_now[&shard].contains(&3)), "{now:?}");
+        assert!(load(&now, &now.voters_now).values().all(|load| *load > 0), "{now:?}");
     }
 
     #[test]

@@ -122,6 +122,7 @@ impl Rows {
             survival: self.survival.clone(),
             replaced_by: leaving.map(|member| (member.node_id, member.replaced_by)).collect(),
             leaders,
+            pinned: self.placements.iter().map(|(&shard, place)| (shard, place.preferred_leader)).collect(),
             ..PlanInput::default()
         }
     }
