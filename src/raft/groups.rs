@@ -301,8 +301,12 @@ impl Groups {
             (self.log.clone(), self.state_dir.join(shard.to_string()), self.resources.clone());
         let (opened, binary) = (self.opened.lock().remove(&shard), self.binary.clone());
         let stores = run_blocking(move || {
-            let store = opened.map_or_else(|| StateStore::open(&directory, &resources).map(Arc::new), Ok)?;
             let log = log.shard(shard)?;
+            if log.bounds().0.is_some() && !directory.exists() {
+                let why = format!("{} is missing; put it back, or replace this node", directory.display());
+                return Err(StoreError::corrupt("data directory", why));
+            }
+            let store = opened.map_or_else(|| StateStore::open(&directory, &resources).map(Arc::new), Ok)?;
             // Must come before `repair`, which may change the end of the log.
             let log_watermark = LogWatermark::open(&directory, &log)?;
             repair(&log, &store)?;
