@@ -84,7 +84,9 @@ impl Location {
         if self.key_files.is_empty() || nodes_read_it {
             let storage = backup::open_existing(&self.storage, backup::source_keys(&config.backup)?)?;
             match storage.check_keys().await {
-                Err(error) if error.is::<KeyError>() => bail!(KeyError(format!("{error}\n{ADVICE}"))),
+                Err(error) if error.is::<KeyError>() => {
+                    bail!(KeyError(format!("the keys in the configuration do not fit: {error}\n{ADVICE}")))
+                }
                 checked => checked?,
             }
             if self.key_files.is_empty() {
