@@ -128,14 +128,17 @@ pub struct Missing {
     pub last: u64,
 }
 
+/// Peer addresses by node id.
+pub type Members = BTreeMap<u64, String>;
+
 /// Content of `progress.json`.
 #[derive(Serialize, Deserialize)]
 struct ProgressFile {
     shards: Vec<Progress>,
     hash: String,
-    /// The cluster's nodes at that time. Version 0.3.0 neither writes nor hashes them.
+    /// The peer addresses of the cluster's nodes at that time. Version 0.3.0 neither writes nor hashes them.
     #[serde(default)]
-    members: Vec<u64>,
+    members: Members,
 }
 
 impl ProgressFile {
@@ -145,7 +148,7 @@ impl ProgressFile {
 }
 
 /// Returns the members that `progress.json` names, if the backup has entries of the system shard after `index`.
-pub(super) fn members_after(object: &[u8], index: u64) -> Vec<u64> {
+pub(super) fn members_after(object: &[u8], index: u64) -> Members {
     let is_later = |file: &ProgressFile| file.shards.first().is_some_and(|system| system.last > index);
     ProgressFile::decode(object).filter(is_later).map(|file| file.members).unwrap_or_default()
 }
@@ -156,7 +159,7 @@ impl Progress {
         shards.iter().filter(|shard| !shard.has_ended).map(|shard| shard.until).min().unwrap_or_default()
     }
 
-    pub(super) fn encode(shards: &[Self], members: Vec<u64>) -> serde_json::Result<Vec<u8>> {
+    pub(super) fn encode(shards: &[Self], members: Members) -> serde_json::Result<Vec<u8>> {
         serde_json::to_vec(&ProgressFile { shards: shards.to_vec(), hash: Self::hash(shards), members })
     }
 
@@ -297,14 +300,15 @@ mod tests {
 
     #[test]
     fn only_a_backup_that_is_ahead_of_a_survivor_names_the_members() {
-        let object = Progress::encode(&[Progress { last: 7, ..Progress::default() }], vec![4, 5]).expect("numbers");
-        assert_eq!([members_after(&object, 6), members_after(&object, 7)], [vec![4, 5], vec![]]);
+        let members = Members::from([(4, "d:7234".into())]);
+        let object = Progress::encode(&[Progress { last: 7, ..Progress::default() }], members.clone()).expect("JSON");
+        assert_eq!([members_after(&object, 6), members_after(&object, 7)], [members, Members::new()]);
     }
 
     #[test]
     fn a_corrupt_progress_file_is_ignored() {
         let shards = [Progress { last: 7, until: 1234, has_ended: false }];
-        let text = String::from_utf8(Progress::encode(&shards, vec![4, 5]).expect("numbers")).expect("JSON");
+        let text = String::from_utf8(Progress::encode(&shards, Members::new()).expect("numbers")).expect("JSON");
         assert_eq!(Progress::decode(text.as_bytes()), shards);
         assert_eq!(Progress::decode(text.replace(":1234", ":9234").as_bytes()), []);
     }

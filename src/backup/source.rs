@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
-use super::objects::Description;
+use super::objects::{Description, Members};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -113,8 +113,8 @@ impl SourceCluster {
         Description::new(status.cluster_id.clone(), splits::first_shards(status), status.splits.clone())
     }
 
-    pub(super) fn members(&self) -> Vec<u64> {
-        self.seen().status.nodes.iter().map(|node| node.node_id).collect()
+    pub(super) fn members(&self) -> Members {
+        self.seen().status.nodes.iter().map(|node| (node.node_id, node.peer_address.clone())).collect()
     }
 
     /// Returns whether the cluster still has a shard that it has split.

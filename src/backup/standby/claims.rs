@@ -19,7 +19,7 @@ use proto::everstep::admin::v1::Survey;
 use statemachine::access::RECOVERED;
 use statemachine::time::SECOND;
 
-use crate::objects::{members_after, Progress, PROGRESS};
+use crate::objects::{members_after, Members, Progress, PROGRESS};
 use crate::{format_time, Storage};
 
 const UNSEALED: &str = "unsealed";
@@ -310,7 +310,7 @@ impl Claims<'_> {
 
 /// Returns the members that the backup of a cluster names, if it knows more of the system shard than the survivors do.
 #[boxed]
-pub async fn later_members(location: &str, own: &Survey, plan: &RecoveryPlan) -> anyhow::Result<Vec<u64>> {
+pub async fn later_members(location: &str, own: &Survey, plan: &RecoveryPlan) -> anyhow::Result<Members> {
     let object = Storage::open_existing(location)?.raw().read(&format!("{}/{PROGRESS}", own.uuid)).await?;
     Ok(members_after(&object.unwrap_or_default(), plan.kept[&SYSTEM_SHARD].last.index))
 }
@@ -390,7 +390,7 @@ mod tests {
         }
         let later = Progress { last: 1, until: everstep_base::clock::now() + 2 * DRILL_OUTLIVED_BY, has_ended: false };
         for (uuid, has_rival) in [("p", false), ("real", true)] {
-            let progress = Progress::encode(&[later], Vec::new()).expect("it is JSON");
+            let progress = Progress::encode(&[later], Members::new()).expect("it is JSON");
             storage.write(&format!("{uuid}/{PROGRESS}"), progress.into()).await.expect("it is writable");
             assert_eq!(claims.rival(None).await.expect("it is readable").is_some(), has_rival);
         }

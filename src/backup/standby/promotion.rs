@@ -343,7 +343,10 @@ impl PrimaryBackup {
         if !is_writable || Progress::of_all(&listed) == Progress::of_all(&recorded) {
             return Ok(Progress::of_all(&recorded));
         }
-        self.storage.raw().write(&format!("{uuid}/{PROGRESS}"), Progress::encode(&listed, Vec::new())?.into()).await?;
+        self.storage
+            .raw()
+            .write(&format!("{uuid}/{PROGRESS}"), Progress::encode(&listed, Default::default())?.into())
+            .await?;
         Ok(Progress::of_all(&listed))
     }
 }

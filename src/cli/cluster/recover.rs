@@ -18,7 +18,7 @@ const SEALS: &str =
     "From version 0.4.0 on, they are SEALED if they reach the backup storage: for a drill, remove [backup] first.\n";
 const MAY_WRITE: &str =
     "Keep the lost nodes off: if they run again and cannot reach this one, both sides can accept writes.\n\
-     Nodes that joined while this one was away are lost too, although they are not named here.\n";
+     Nodes that joined while this one was away are lost too, even if they are not named here.\n";
 
 #[derive(clap::Args)]
 pub(super) struct Recover {
@@ -61,7 +61,7 @@ impl Recover {
             .with
             .iter()
             .map(|path| read(path).with_context(|| format!("cannot read the survey {}", path.display())));
-        let plan =
+        let mut plan =
             recovery.plan(surveys.collect::<Result<_, _>>()?).with_context(|| format!("cannot recover node {node}"))?;
         let is_alone = plan.survivors.len() == 1;
         ensure!(
@@ -74,15 +74,18 @@ impl Recover {
             "the cluster has had a standby, which can be promoted beside it unless `backup.storage` records the recovery. Put that \
              setting back; or, for a drill or once all standbys are deleted, add --ignore-storage"
         );
-        let connector = Connector::new(Section::for_peers(&config.peer_tls)?.and_then(|section| section.caller));
-        let silent = recovery.require_lost(&plan, &Neighbours::new(&config, connector)).await?;
         let later = match &config.backup.storage {
             Some(storage) => backup::later_members(storage, recovery.survey(), &plan).await,
-            None => Ok(Vec::new()),
+            None => Ok(Default::default()),
         };
-        let unknown = plan.unknown_members(later.as_deref().unwrap_or_default());
-        let unknown = unknown.map_err(|why| anyhow!("cannot recover node {node}: {why}"))?;
-        self.require_fenced(&plan.survivors, &silent, &unknown)?;
+        let joined = plan.add_later_members(later.as_ref().cloned().unwrap_or_default());
+        let joined = joined.map_err(|why| anyhow!("cannot recover node {node}: {why}"))?;
+        if !joined.is_empty() {
+            eprintln!("warning: the backup shows that the cluster has gone on, with the new nodes {}", list(&joined));
+        }
+        let connector = Connector::new(Section::for_peers(&config.peer_tls)?.and_then(|section| section.caller));
+        let silent = recovery.require_lost(&plan, &Neighbours::new(&config, connector)).await?;
+        self.require_fenced(&plan.survivors, &silent)?;
         let loss = match is_alone {
             true => warning(node, &plan.lost, &Vec::from_iter(plan.kept.values().map(|kept| kept.last.index))),
             false => warning_for_several(&plan),
@@ -153,25 +156,17 @@ impl Recover {
         }
     }
 
-    /// Fails unless the operator vouches for each of the lost nodes that is `silent`, or `unknown` to the survivors.
-    fn require_fenced(&self, survivors: &[u64], silent: &[u64], unknown: &[u64]) -> anyhow::Result<()> {
+    /// Fails unless the operator vouches for each of the lost nodes that is `silent`.
+    fn require_fenced(&self, survivors: &[u64], silent: &[u64]) -> anyhow::Result<()> {
         if let Some(survivor) = self.fenced.iter().find(|node| survivors.contains(node)) {
             bail!("--fenced names node {survivor}, which is not lost, but a survivor");
         }
-        let doubtful = [silent, unknown].concat();
-        if doubtful.iter().all(|node| self.fenced.contains(node)) {
+        if silent.iter().all(|node| self.fenced.contains(node)) {
             return Ok(());
         }
-        let ids = list(&doubtful).replace(' ', "");
-        let joined = match unknown {
-            [] => String::new(),
-            _ => format!(
-                "The backup shows that the nodes {} have joined since, so the cluster may be healthy.\n",
-                list(unknown)
-            ),
-        };
+        let ids = list(silent).replace(' ', "");
         let risk = format!(
-            "{joined}Nothing shows that the nodes {ids} have stopped. If they are only cut off, BOTH sides will accept writes.\n\
+            "Nothing shows that the nodes {ids} have stopped. If they are only cut off, BOTH sides will accept writes.\n\
              Continue only once they are powered off, or no client or worker can reach them"
         );
         ensure!(!self.confirm.yes, "{risk}, and then add --fenced {ids}");
@@ -250,7 +245,7 @@ mod tests {
                 fenced: fenced.into(),
                 confirm: Confirm { yes: true },
             };
-            command.require_fenced(&[1], &[2], &[3]).is_ok()
+            command.require_fenced(&[1], &[2, 3]).is_ok()
         };
         assert_eq!([&[][..], &[2], &[1, 2, 3], &[3, 2], &[2, 3, 9]].map(is_allowed), [false, false, false, true, true]);
     }

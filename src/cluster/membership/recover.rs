@@ -18,7 +18,7 @@ use everstep_storage::{identity, record_cluster, LogId, LogStore, ReplicaDirecto
 use futures::future::join_all;
 use proto::everstep::admin::v1::{GreetResponse, Survey, SurveyedReplica};
 use proto::Message;
-use statemachine::state::{MemberState, Node};
+use statemachine::state::MemberState;
 use statemachine::{op, tables, Format};
 use tokio::time::sleep;
 
@@ -107,9 +107,8 @@ impl Recovery {
     pub async fn require_lost(&self, plan: &RecoveryPlan, neighbours: &Neighbours) -> Result<Vec<u64>, BootstrapError> {
         let refuse = |why: String| Err(BootstrapError::Refused(why));
         let nodes = self.lost_nodes(plan)?;
-        let asked = nodes.iter().map(|node| async move {
-            let address = &node.peer_address;
-            (node.node_id, tokio::join!(neighbours.greet(address, self.survey.node_id), neighbours.is_stopped(address)))
+        let asked = nodes.iter().map(|(&node, address)| async move {
+            (node, tokio::join!(neighbours.greet(address, self.survey.node_id), neighbours.is_stopped(address)))
         });
         let mut silent = plan.lost.clone();
         for (node, (answer, is_stopped)) in join_all(asked).await {
@@ -137,9 +136,11 @@ impl Recovery {
         Ok(silent)
     }
 
-    fn lost_nodes(&self, plan: &RecoveryPlan) -> Result<Vec<Node>, BootstrapError> {
-        let nodes = tables::nodes(&self.replicas[&SYSTEM_SHARD].rows())?;
-        Ok(nodes.into_iter().filter(|node| plan.lost.contains(&node.node_id)).collect())
+    /// Returns the latest known peer address of each lost node.
+    fn lost_nodes(&self, plan: &RecoveryPlan) -> Result<BTreeMap<u64, String>, BootstrapError> {
+        let stored = tables::nodes(&self.replicas[&SYSTEM_SHARD].rows())?;
+        let all = stored.into_iter().map(|node| (node.node_id, node.peer_address)).chain(plan.later_addresses.clone());
+        Ok(all.filter(|(node, _)| plan.lost.contains(node)).collect())
     }
 
     /// Fails if the node's member file would refuse the recovered directory.
@@ -181,7 +182,7 @@ impl Recovery {
 
     /// Recovers a single survivor, or stores the plan for the next start. Can be repeated after a crash.
     pub fn run(mut self, plan: RecoveryPlan) -> Result<(), BootstrapError> {
-        let addresses = self.lost_nodes(&plan)?.into_iter().map(|node| node.peer_address).collect();
+        let addresses = self.lost_nodes(&plan)?.into_values().collect();
         Past { clusters: vec![self.survey.uuid.clone()], addresses }.add_to(&self.data_dir)?;
         if plan.survivors.len() > 1 {
             identity::Note::Recovery.write(&self.data_dir, &plan.encode())?;

@@ -31,6 +31,8 @@ pub struct RecoveryPlan {
     /// The recovered cluster's UUID. Nodes that were given different surveys get different ones.
     pub uuid: String,
     pub(super) splits: Vec<Split>,
+    /// The members' peer addresses, if the backup knows later ones than the survivors.
+    pub(super) later_addresses: BTreeMap<u64, String>,
     surveys: Vec<Survey>,
 }
 
@@ -49,32 +51,47 @@ impl RecoveryPlan {
                 return Err(format!("there are two different surveys of node {}", one.node_id));
             }
         }
-        let ((splits, kept), survivors) =
-            (choose(&surveys)?, Vec::from_iter(surveys.iter().map(|survey| survey.node_id)));
-        let newest =
-            surveys.iter().find(|survey| survey.node_id == kept[&SYSTEM_SHARD].node).expect("it was chosen from them");
+        let survivors = Vec::from_iter(surveys.iter().map(|survey| survey.node_id));
+        let end_of_system = |survey: &&Survey| {
+            let system = survey.replicas.iter().find(|replica| replica.shard == SYSTEM_SHARD);
+            system?.last.as_ref().map(applied_hash::id)
+        };
+        let newest = surveys.iter().max_by_key(end_of_system).ok_or("there is no survey")?;
         if let Some(removed) = survivors.iter().find(|node| surveys.len() > 1 && !newest.members.contains(node)) {
             return Err(format!("node {removed} is no member: leave its survey out"));
         }
+        let (splits, kept) = choose(&surveys)?;
         let lost = newest.members.iter().copied().filter(|node| !survivors.contains(node)).collect();
         let digest =
             surveys.iter().fold(Sha256::new(), |hash, survey| hash.chain_update(survey.encode_to_vec())).finalize();
         let bytes = digest.first_chunk().copied().filter(|_| surveys.len() > 1).unwrap_or_else(rand::random);
         let uuid = uuid::Builder::from_random_bytes(bytes).into_uuid().to_string();
-        Ok(Self { kept, survivors, lost, seal_number: newest.seal_number, uuid, splits, surveys })
+        Ok(Self {
+            kept,
+            survivors,
+            lost,
+            seal_number: newest.seal_number,
+            uuid,
+            splits,
+            later_addresses: BTreeMap::new(),
+            surveys,
+        })
     }
 
-    /// Compares the plan with a later list of the members, if there is one. Returns those that no survivor knows, and fails if a
-    /// survivor was removed.
-    pub fn unknown_members(&self, later: &[u64]) -> Result<Vec<u64>, String> {
-        if let Some(removed) = self.survivors.iter().find(|node| !later.is_empty() && !later.contains(node)) {
+    /// Takes the later members of the cluster for lost, and returns those that no survivor knows. Fails if a survivor is not among them.
+    pub fn add_later_members(&mut self, later: BTreeMap<u64, String>) -> Result<Vec<u64>, String> {
+        if let Some(removed) = self.survivors.iter().find(|node| !later.is_empty() && !later.contains_key(node)) {
             return Err(format!(
                 "the backup shows that node {removed} was removed, and that the cluster has gone on with the nodes {}: recover \
                  from those if it has no quorum, or restore the backup",
-                list(&later.iter().copied().collect())
+                list(&later.into_keys().collect())
             ));
         }
-        Ok(later.iter().copied().filter(|node| !self.survivors.contains(node) && !self.lost.contains(node)).collect())
+        let is_unknown = |node: &u64| !self.survivors.contains(node) && !self.lost.contains(node);
+        let unknown = Vec::from_iter(later.keys().copied().filter(is_unknown));
+        self.lost.extend(&unknown);
+        self.later_addresses = later;
+        Ok(unknown)
     }
 
     pub(super) fn time_of_survey(&self, node: u64) -> i64 {
@@ -119,13 +136,18 @@ fn choose(surveys: &[Survey]) -> Result<(Vec<Split>, BTreeMap<u32, Kept>), Strin
         }
     }
     if !missing.is_empty() {
-        let is_parent = |split: &Split, shard| {
-            split.parent == shard && split.children.iter().any(|child| missing.contains(&child.shard.into()))
-        };
-        let older = replicas().find(|(_, replica)| splits.values().any(|split| is_parent(split, replica.shard)));
-        let older = older.map(|(node, replica)| {
-            format!(". Node {node} has shard {} from before its split: to go on from there, move its children's directories, \
-                     `state/N`, aside on all survivors, and make new surveys. That loses all writes to the children", replica.shard)
+        let lacks_child = |split: &&Split| split.children.iter().any(|child| missing.contains(&child.shard.into()));
+        let older = splits.values().filter(lacks_child).find_map(|split| {
+            let (node, _) = replicas().find(|(_, replica)| replica.shard == split.parent)?;
+            let is_later = |replica: &SurveyedReplica| replica.ancestors.iter().any(|it| it.parent == split.parent);
+            let later = replicas().filter(|(_, replica)| replica.shard != split.parent && is_later(replica));
+            let later = Vec::from_iter(later.map(|(node, replica)| format!("state/{} on node {node}", replica.shard)));
+            Some(format!(
+                ". Node {node} has shard {} from before its split: to go on from there, move {} aside, and make new surveys. \
+                 That loses all writes to the shards that were split from it",
+                split.parent,
+                later.join(", ")
+            ))
         });
         return Err(format!(
             "there is no replica of the shards {}, nor of any split from them: add the surveys of other \

@@ -1,6 +1,8 @@
 //! A recovered cluster meets another one with the same past, because its lost nodes were not kept off.
 
 use everstep_backup::later_members;
+use everstep_base::tls::Connector;
+use everstep_cluster::lifecycle::Neighbours;
 use proto::everstep::admin::v1::RemoveNodeRequest;
 
 use super::growth::come_to_rest;
@@ -173,11 +175,18 @@ pub async fn running_cluster_meets_a_removed_node(is_restarted: bool) {
 pub async fn backup_names_later_members(is_removed: bool) {
     let site = cluster_leaves_a_node_behind(Some(3600), is_removed).await;
     let recovery = open_for_recovery(&site, 3);
-    let plan = recovery.plan(Vec::new()).expect("it has all shards");
+    let mut plan = recovery.plan(Vec::new()).expect("it has all shards");
     let later = later_members(bucket::LOCATION, recovery.survey(), &plan).await.expect("the bucket works");
-    let unknown = plan.unknown_members(&later);
-    let is_right = if is_removed { unknown.is_err() } else { unknown == Ok(vec![4, 5, 6]) };
-    require(is_right, "safety", || format!("the recovery would seal a healthy cluster: {unknown:?}"));
+    let joined = plan.add_later_members(later);
+    let is_right = if is_removed { joined.is_err() } else { joined == Ok(vec![4, 5, 6]) };
+    require(is_right, "safety", || format!("the recovery would seal a healthy cluster: {joined:?}"));
+    if !is_removed {
+        let mut config = site.config(3);
+        config.join.clear();
+        let silent = recovery.require_lost(&plan, &Neighbours::new(&config, Connector::new(None))).await;
+        let is_refused = silent.is_err_and(|why| why.to_string().contains("is not lost, but running"));
+        require(is_refused, "safety", || "later members that answer are taken for lost".into());
+    }
 }
 
 /// The lost nodes return, and cannot find the survivor, which has moved.
