@@ -25,6 +25,8 @@ pub(super) struct PlanInput {
     pub(super) just_down: BTreeSet<u64>,
     /// Nodes that have been down for so long that others should take their votes.
     pub(super) dead: BTreeSet<u64>,
+    /// Nodes that may vote, but should not lead.
+    pub(super) drained: BTreeSet<u64>,
     pub(super) locations: Locations,
     pub(super) survival: Survival,
     /// Maps each leaving node to the node that replaces it.
@@ -57,6 +59,7 @@ struct Flaws {
     /// Voters beyond a minority in one region, if the goal is to survive a region.
     excess_in_regions: usize,
     excess_in_zones: usize,
+    are_all_drained: bool,
     /// For each region that leaders prefer, the number of voters elsewhere.
     far_from_leaders: Vec<usize>,
     pairs_in_zones: usize,
@@ -78,6 +81,7 @@ impl PlanInput {
             unknown: if self.is_about_locations() { self.locations.unknown(voters) } else { 0 },
             excess_in_regions: if self.survival.goal() == Loss::Region { excess(Loss::Region) } else { 0 },
             excess_in_zones: excess(Loss::Zone),
+            are_all_drained: voters.is_subset(&self.drained),
             far_from_leaders: self.survival.leader_regions.iter().map(outside).collect(),
             pairs_in_zones: self.locations.counts(Loss::Zone, voters).iter().map(|count| count * (count - 1) / 2).sum(),
         }
@@ -228,10 +232,11 @@ fn improved(
     load: &dyn Fn(u64) -> usize,
     voters: &BTreeSet<u64>,
 ) -> Option<BTreeSet<u64>> {
-    // Nodes in one location mend the same flaws, so only the least loaded of each is tried.
+    // Nodes of one kind mend the same flaws, so only the least loaded of each is tried.
+    let kind = |node: u64| (plan_input.locations.of(node), plan_input.drained.contains(&node));
     let mut spares = plan_input.spares(shard, voters);
-    spares.sort_by_cached_key(|&node| (plan_input.locations.of(node), load(node), node));
-    spares.dedup_by_key(|node| plan_input.locations.of(*node));
+    spares.sort_by_cached_key(|&node| (kind(node), load(node), node));
+    spares.dedup_by_key(|node| kind(*node));
     let moves = spares.into_iter().flat_map(|to| voters.iter().map(move |&from| (from, to)));
     let moves = moves.map(|(from, to)| {
         let after = changed(voters, Some(from), Some(to));
@@ -328,6 +333,16 @@ mod tests {
         settle(&mut now);
         assert!((1..5).all(|shard| now.voters_now[&shard].contains(&3)), "{now:?}");
         assert!(load(&now, &now.voters_now).values().all(|load| *load > 0), "{now:?}");
+    }
+
+    #[test]
+    fn every_shard_keeps_a_voter_that_is_not_drained() {
+        let mut now = plan_input(&[1, 2, 3, 4], &[&[1, 2, 3], &[1, 3, 4], &[1, 3, 5], &[1, 3, 4], &[1, 3, 4]]);
+        now.drained = BTreeSet::from([1, 2, 3]);
+        for _ in 0..5 {
+            now.voters_now = plan(&now);
+            assert!(now.voters_now.values().all(|voters| voters.contains(&4)), "{now:?}");
+        }
     }
 
     #[test]

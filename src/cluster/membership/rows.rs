@@ -118,6 +118,7 @@ impl Rows {
             voters_now: self.placements.iter().map(|(&shard, place)| (shard, reachable(place, &up))).collect(),
             up,
             slots: self.ranges.iter().map(|range| (range.shard, layout::slots(range))).collect(),
+            drained: self.avoided(),
             locations: self.locations.clone(),
             survival: self.survival.clone(),
             replaced_by: leaving.map(|member| (member.node_id, member.replaced_by)).collect(),
