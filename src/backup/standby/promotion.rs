@@ -110,7 +110,7 @@ pub(super) async fn promote(
         cut(server, Cut { force, is_fenced: claimed.is_some(), may_lack_entries: force }).await?;
     }
     let row = row(server)?;
-    let is_resynced = row.aim != row.reached;
+    let is_resynced = needs_resync(server, &row);
     // A primary finds the claim in any format, but it needs a format with seals to act on it.
     let is_fenced = row.is_fenced && ShardRow::decode(&row.shard_row)?.format.has(Rule::Standby);
     open_shards(server, &row).await?;
@@ -351,9 +351,14 @@ impl PrimaryBackup {
     }
 }
 
+/// Returns whether the shards may be at different moments. Those of a recovered standby may still be behind its system shard.
+fn needs_resync(server: &Server, row: &Standby) -> bool {
+    row.aim != row.reached || (row.may_lack_entries && server.is_recovered())
+}
+
 /// Ends the standby in every shard. The system shard goes last, because the nodes begin to work when it has ended.
 pub(super) async fn open_shards(server: &Server, row: &Standby) -> anyhow::Result<()> {
-    let end = End { resync: row.aim != row.reached, may_lack_entries: row.may_lack_entries };
+    let end = End { resync: needs_resync(server, row), may_lack_entries: row.may_lack_entries };
     let end = |shard| commit(server, shard, Kind::End(end));
     let deadline = Instant::now() + CATCH_UP_TIMEOUT;
     while let Err(error) = try_join_all(server.directory.data_shards().into_iter().map(end)).await {

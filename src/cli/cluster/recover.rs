@@ -36,7 +36,7 @@ pub(super) struct Recover {
     #[arg(long, value_name = "IDS", value_delimiter = ',', conflicts_with = "survey")]
     fenced: Vec<u64>,
     /// Recover although the backup storage cannot record that, nor say whether a standby was promoted. Delete all standbys
-    /// first: neither they nor the lost nodes learn of the recovery.
+    /// first: neither they nor the lost nodes learn of the recovery. A standby itself is recovered only with this flag.
     #[arg(long)]
     ignore_storage: bool,
     #[command(flatten)]
@@ -69,11 +69,7 @@ impl Recover {
             "node {node} is the only node of its cluster and needs no recovery: start it"
         );
         ensure!(!plan.lost.is_empty(), "all nodes have survived, and need no recovery: start them");
-        ensure!(
-            config.backup.storage.is_some() || self.ignore_storage || !recovery.has_standby()?,
-            "the cluster has had a standby, which can be promoted beside it unless `backup.storage` records the recovery. Put that \
-             setting back; or, for a drill or once all standbys are deleted, add --ignore-storage"
-        );
+        self.check_standbys(&config, &recovery, &plan)?;
         let later = match &config.backup.storage {
             Some(storage) => backup::later_members(storage, recovery.survey(), &plan).await,
             None => Ok(Default::default()),
@@ -112,6 +108,21 @@ impl Recover {
         Ok(format!(
             "node {node} is now a cluster of its own: remove the other nodes from its `peers`, start it, and add new nodes with `join`"
         ))
+    }
+
+    fn check_standbys(&self, config: &Config, recovery: &Recovery, plan: &RecoveryPlan) -> anyhow::Result<()> {
+        ensure!(
+            self.ignore_storage || !recovery.leaves_standby(plan)?,
+            "the survivors are a standby, or have missed its promotion. Create the standby again from the primary's backup; if it \
+             was promoted, restore its own backup. Without those, add --ignore-storage: the recovered cluster is a standby, whose \
+             shards may be at different moments"
+        );
+        ensure!(
+            config.backup.storage.is_some() || self.ignore_storage || !recovery.has_standby()?,
+            "the cluster has had a standby, which can be promoted beside it unless `backup.storage` records the recovery. Put that \
+             setting back; or, for a drill or once all standbys are deleted, add --ignore-storage"
+        );
+        Ok(())
     }
 
     /// Fails unless the backup storage has recorded the recovery, or the operator does without that.

@@ -1,5 +1,5 @@
 //! Keeps each data shard's access (`statemachine::access`) in line with the system shard: tells the shard its slots,
-//! and completes a seal or its undoing that a crash has interrupted.
+//! completes a seal or its undoing that a crash has interrupted, and promotes a recovered replica that has missed the promotion.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,6 +7,7 @@ use std::time::Duration;
 use everstep_base::periodic;
 use statemachine::op::op::Kind;
 use statemachine::op::{AssignSlots, Op, SealShard};
+use statemachine::standby::{self, End, Stage};
 use statemachine::{tables, Rule};
 
 use crate::Server;
@@ -34,6 +35,10 @@ fn missing_op(server: &Server, shard: u32) -> Option<Kind> {
     let directory = &server.directory;
     let row = tables::shard_row(&directory.local(shard)?).ok().filter(|row| !row.access.is_retired)?;
     let (system, own) = (directory.access(), row.access);
+    if own.is_standby && server.is_recovered() && server.standby().is_some_and(|row| row.stage() == Stage::Promoted) {
+        let end = standby::Kind::End(End { resync: true, may_lack_entries: true });
+        return Some(Kind::Standby(standby::Op { kind: Some(end) }));
+    }
     if own.seal_number < system.seal_number {
         return Some(Kind::SealShard(SealShard { number: system.seal_number, ..Default::default() }));
     }

@@ -18,6 +18,7 @@ use everstep_storage::{identity, record_cluster, LogId, LogStore, ReplicaDirecto
 use futures::future::join_all;
 use proto::everstep::admin::v1::{GreetResponse, Survey, SurveyedReplica};
 use proto::Message;
+use statemachine::standby::Stage;
 use statemachine::state::MemberState;
 use statemachine::{op, tables, Format};
 use tokio::time::sleep;
@@ -174,6 +175,13 @@ impl Recovery {
             return refuse(format!("there is only the survey of node {node}: add the others, or leave out --with to recover this node alone"));
         }
         RecoveryPlan::new(surveys).map_err(BootstrapError::Refused)
+    }
+
+    /// Returns whether the plan keeps this node's system shard, and that is of a standby which is not promoted.
+    pub fn leaves_standby(&self, plan: &RecoveryPlan) -> Result<bool, BootstrapError> {
+        let row = tables::standby(&self.replicas[&SYSTEM_SHARD].rows())?;
+        let is_kept = plan.kept[&SYSTEM_SHARD].node == self.survey.node_id;
+        Ok(is_kept && row.is_some_and(|row| row.stage() == Stage::Following))
     }
 
     pub fn has_standby(&self) -> Result<bool, BootstrapError> {

@@ -60,7 +60,7 @@ impl Past {
 }
 
 impl Server {
-    pub(super) fn is_recovered(&self) -> bool {
+    pub fn is_recovered(&self) -> bool {
         !self.past.lock().clusters.is_empty()
     }
 

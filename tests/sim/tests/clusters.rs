@@ -141,6 +141,11 @@ fn a_node_that_was_left_behind_neither_stops_nor_seals_its_cluster() {
 }
 
 #[test]
+fn a_recovered_replica_that_has_missed_a_promotion_accepts_writes() {
+    passes(&["1000807"], "promotions");
+}
+
+#[test]
 fn a_second_recovery_does_not_run_beside_the_first() {
     for seed in (1_000_827..=1_000_857).step_by(10).chain([1_000_937, 1_000_957, 1_000_967]) {
         passes(&[&seed.to_string()], "faults");

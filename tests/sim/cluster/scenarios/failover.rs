@@ -13,6 +13,7 @@ use statemachine::testing::harness::START;
 use tokio::time::{sleep, timeout};
 
 use super::mishaps::backup_catches_up;
+use super::recoveries::{open_for_recovery, recover_all};
 use crate::faults::{self, BucketFault, Fault, LinkFault};
 use crate::load::{self, Load};
 use crate::machines::Order;
@@ -383,6 +384,33 @@ pub async fn recovered_beside_a_majority() {
     });
     seconds(5).await;
     require(writes(&site).await, "progress", || "a canceled recovery keeps the cluster sealed".into());
+}
+
+/// A standby is promoted while a node is down, and then recovered with that node's replica of the data shard.
+pub async fn survivor_has_missed_the_promotion() {
+    let (primary, mut standby) = (Site::new(1..=1, Some(1)).with_one_shard(), Site::new(101..=103, None));
+    bring_up(&primary).await;
+    backup_catches_up().await;
+    restore(&standby, true).await;
+    faults::inject([Fault::Terminated(103)]).await;
+    seconds(10).await;
+    faults::heal();
+    within(30, admin(1).seal_cluster(SealClusterRequest::default())).await.expect("the primary works");
+    eventually(60, "progress", async || promote(&standby, false).await).await;
+    faults::inject([101, 102].map(Fault::Terminated)).await;
+    seconds(30).await;
+    faults::heal();
+    let stale = open_for_recovery(&standby, 103);
+    let is_standby = stale.plan(Vec::new()).and_then(|plan| stale.leaves_standby(&plan)).expect("it has all shards");
+    require(is_standby, "truth", || "a standby is recovered without a word".into());
+    drop(stale);
+    machines::remove(&machines::data_dir(102).join("state/1"));
+    standby.nodes.remove(0);
+    standby.forget_founders();
+    recover_all(&standby);
+    standby.start_all().await;
+    let accepts = async || writes(&standby).await.then_some(()).ok_or_else(|| "the shard is read-only".to_owned());
+    eventually(60, "progress", accepts).await;
 }
 
 /// The operator abandons a recovery, and recovers node 2 instead. Its former fellows must give way.
