@@ -41,7 +41,7 @@ pub const ALL: &[Named] = &[
     ("reset: 48 MB of signals to reapply", || with(heavy(), |shard| shard.reset(true))),
     ("delivery: 32 signals to a workflow with 20,000 timers", || signals_in_a_batch(crowded())),
     ("delivery: 32 signals to a workflow with a memo of 2 MB", || signals_in_a_batch(Shard::started(with_memo(LARGE)))),
-    ("resync: 2,000 children", || crowded().case(Kind::Resync(op::Resync {}))),
+    ("resync: 2,000 children", || crowded().case(Kind::Resync(op::Resync::default()))),
     ("retention: 50,000 events", || expired(long())),
     ("retention: 48 MB of history", || expired(heavy())),
     ("tick: timers of 2,000 workflows", || timers_of_workflows(2000, 0)),

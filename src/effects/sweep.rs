@@ -9,10 +9,10 @@ use bytes::Bytes;
 use everstep_cluster::{now, Router, Target, SYSTEM_SHARD};
 use proto::everstep::migration::v1::{self as migration, Wake};
 use statemachine::archive::settings::for_shards;
-use statemachine::op::{answer, op, ChangeRetention, DropNamespace, EndSweep, NamespaceMetadata, Op};
+use statemachine::op::{answer, op, ChangeRetention, DropNamespace, EndSweep, NamespaceMetadata, Op, Resync};
 use statemachine::state::{Namespace, Sweep};
-use statemachine::system::sweep::shards_left;
-use statemachine::tables;
+use statemachine::system::sweep::{needs_repeat, shards_left};
+use statemachine::{tables, Rule};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout, Instant};
 
@@ -38,8 +38,11 @@ pub(super) async fn sweep(router: Arc<Router>, changed: Arc<Notify>) {
             Ok(rows) if rows.is_empty() => CHECK_INTERVAL,
             Ok(rows) => {
                 let mut wait = CHECK_INTERVAL;
-                for row in rows {
-                    if !sweep_namespace(&router, &row).await {
+                for (row, is_to_repeat) in rows {
+                    if is_to_repeat {
+                        propose(&router, Target::System, op::Kind::Resync(Resync { namespace_id: row.id })).await;
+                        wait = RETRY_DELAY;
+                    } else if !sweep_namespace(&router, &row).await {
                         wait = RETRY_DELAY;
                     }
                 }
@@ -55,15 +58,21 @@ pub(super) async fn sweep(router: Arc<Router>, changed: Arc<Notify>) {
     }
 }
 
-/// Returns the namespaces with an unfinished sweep.
-fn pending(router: &Router) -> Result<Vec<Namespace>, statemachine::Fault> {
+/// Returns the namespaces with an unfinished sweep, and with `true` those whose sweeps must be repeated first.
+fn pending(router: &Router) -> Result<Vec<(Namespace, bool)>, statemachine::Fault> {
     let Some(rows) = router.directory.local(SYSTEM_SHARD) else { return Ok(Vec::new()) };
+    // After a recovery or a forced promotion, a data shard may be behind the system shard.
+    let lost_at = tables::shard_row(&rows)?.lost_at.max(tables::cluster(&rows)?.map_or(0, |cluster| cluster.recovered));
+    let can_repeat = router.directory.format().has(Rule::SweepsRepeated);
     let (mut found, mut after) = (Vec::new(), None::<String>);
     loop {
         let page = tables::namespaces(&rows, after.as_deref(), NAMESPACES_PAGE)?;
         after = page.last().and_then(|row| row.info.as_ref()).map(|info| info.name.clone());
         let last = page.len() < NAMESPACES_PAGE;
-        found.extend(page.into_iter().filter(|row| row.sweep.is_some()));
+        for row in page {
+            let is_to_repeat = can_repeat && needs_repeat(&row, lost_at);
+            found.extend((is_to_repeat || row.sweep.is_some()).then_some((row, is_to_repeat)));
+        }
         if last {
             return Ok(found);
         }

@@ -261,6 +261,8 @@ rules! {
     Archival since V4;
     /// A patch counts as a schedule's last event, so that it never deletes a schedule that has no further actions.
     PatchKeepsSchedule since V4;
+    /// A resync can repeat a namespace's sweeps, which a shard that has lost entries may have missed.
+    SweepsRepeated since V4;
 }
 
 /// A format version. A release freezes its newest format, so the first new rule after a release needs a new format.

@@ -13,8 +13,9 @@ use proto::everstep::time_zones::v1::Op as TimeZoneDatabase;
 use statemachine::op::op::Kind;
 use statemachine::op::{answer, Resync, SealShard};
 use statemachine::quarantine::describe;
+use statemachine::system::sweep::needs_repeat;
 use statemachine::time_zones::database;
-use statemachine::Rule;
+use statemachine::{tables, Rule};
 use tokio::time::Instant;
 use tonic::{Code, Request, Response, Status};
 
@@ -249,7 +250,15 @@ impl AdminService {
     async fn resync(&self, _request: admin::ResyncRequest) -> Result<admin::ChangeResponse, Status> {
         self.require("resyncs", Rule::Resync).await?;
         for shard in self.server.directory.data_shards() {
-            self.commit_in(shard, Kind::Resync(Resync {})).await?;
+            self.commit_in(shard, Kind::Resync(Resync::default())).await?;
+        }
+        let directory = &self.server.directory;
+        if let Some(rows) = directory.local(SYSTEM_SHARD).filter(|_| directory.format().has(Rule::SweepsRepeated)) {
+            let all = tables::namespaces(&rows, None, usize::MAX);
+            let all = all.map_err(|fault| Status::internal(fault.to_string()))?;
+            for row in all.into_iter().filter(|row| needs_repeat(row, i64::MAX)) {
+                self.commit(Kind::Resync(Resync { namespace_id: row.id })).await?;
+            }
         }
         Ok(admin::ChangeResponse::default())
     }

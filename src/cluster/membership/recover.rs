@@ -346,7 +346,7 @@ fn origin_of(plan: &RecoveryPlan) -> Origin {
 /// Returns the entry with which a recovered shard goes on.
 fn first_command(plan: &RecoveryPlan, shard: u32) -> Command {
     if shard != SYSTEM_SHARD {
-        return command(op::op::Kind::Resync(op::Resync {}));
+        return command(op::op::Kind::Resync(op::Resync::default()));
     }
     let holders = plan.kept.iter().map(|(shard, kept)| (*shard, kept.node)).collect();
     let layout =

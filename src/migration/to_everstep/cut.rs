@@ -15,6 +15,7 @@ use proto::everstep::migration::v1::op::Kind;
 use proto::everstep::migration::v1::{CopiedRun, FinishImport};
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::enums::v1::TaskQueueType;
+use statemachine::migration::MESSAGE_TIME;
 use statemachine::tables::id_bytes;
 use tokio::time::{sleep, sleep_until, Instant};
 
@@ -39,8 +40,6 @@ const QUIET_TIME: Duration = Duration::from_secs(5);
 pub const SEALING_TIME: Duration = Duration::from_secs(2);
 /// How long the source may take to settle. A workflow task times out after two minutes at most.
 const SETTLING_MAX: Duration = Duration::from_secs(150);
-/// Parents that closed this shortly before the last pass apply their close policies again, because the source may not have.
-const MESSAGE_TIME: i64 = 15 * statemachine::time::SECOND;
 /// If it takes longer to find out that the workers are gone, the pass is repeated, because a client may have written meanwhile.
 const UNWATCHED_MAX: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -33,6 +33,9 @@ use crate::state::NamespaceHere;
 use crate::system::calls::once;
 use crate::{checked, schedule, tables, Context, Format, MemoryKv, Reject, Txn};
 
+/// Parents that closed this shortly before the last pass apply their close policies again, because the source may not have.
+pub const MESSAGE_TIME: i64 = 15 * crate::time::SECOND;
+
 pub fn decide(ctx: &mut Context<'_, '_>, op: checked::Migration<'_>) -> Decided<answer::Kind> {
     let done = |()| answer::Kind::Done(Done {});
     let metadata = op.namespace;

@@ -1,10 +1,12 @@
 //! Sweeps: changes to all runs of a namespace (retention, archival, deletion, the end of an import). A sweep is recorded in the namespace's row until
 //! every data shard has applied it to its runs, page by page. The leader of the system shard drives it (`effects`), and
-//! its successor continues from the row.
+//! its successor continues from the row. After shards have lost entries, it has the sweeps repeated.
 
+use crate::migration::MESSAGE_TIME;
 use crate::op::{answer, Done, EndSweep};
 use crate::reject::Decided;
 use crate::split::layout;
+use crate::state::migration::Stage;
 use crate::state::{Cluster, Namespace, Sweep};
 use crate::{tables, Context, Effect, Fault};
 
@@ -18,10 +20,44 @@ pub fn begin(ctx: &Context<'_, '_>, row: &mut Namespace, sweep: Sweep) -> Decide
     Ok(())
 }
 
-/// Starts the sweep that gives closed runs the namespace's retention, and hands them to its archive.
+/// Starts the sweep that gives closed runs the namespace's retention, and hands them to its archive. It never replaces one that
+/// wakes an import, which starts it when it ends.
 pub fn begin_retention(ctx: &Context<'_, '_>, row: &mut Namespace) -> Decided<()> {
+    if row.sweep.as_ref().is_some_and(|sweep| sweep.wake.is_some()) {
+        return Ok(());
+    }
     let retention = super::namespace::retention(row);
     begin(ctx, row, Sweep { retention, ..Default::default() })
+}
+
+/// Returns whether a shard that has lost entries at this time may have missed a sweep or a copy, which was not repeated since.
+pub fn needs_repeat(row: &Namespace, lost_at: i64) -> bool {
+    (row.sweeps > 0 || row.import_epoch != 0) && row.created.max(row.resynced) < lost_at
+}
+
+/// Begins the namespace's sweeps again in all shards. An open namespace stays open meanwhile.
+pub fn repeat(ctx: &mut Context<'_, '_>, namespace_id: &str) -> Decided<answer::Kind> {
+    let done = Ok(answer::Kind::Done(Done {}));
+    let Some(mut row) = tables::namespace(ctx.txn, namespace_id)? else { return done };
+    row.resynced = ctx.now;
+    let stage = row.migration.map(|migration| migration.stage());
+    if let Some(migration) = row.migration.as_mut().filter(|_| stage == Some(Stage::Copying)) {
+        migration.copied_until = 0;
+    }
+    let is_imported = row.import_epoch != 0 && !matches!(stage, Some(Stage::Copying | Stage::HistoryFiles));
+    match row.sweep.take() {
+        Some(sweep) if sweep.drop || sweep.wake.is_some() => {
+            begin(ctx, &mut row, Sweep { shards_done: Vec::new(), ..sweep })?;
+        }
+        _ if is_imported => {
+            let wake = Some(row.import_cut.saturating_sub(MESSAGE_TIME));
+            begin(ctx, &mut row, Sweep { wake, ..Default::default() })?;
+        }
+        _ if row.sweeps > 0 => begin_retention(ctx, &mut row)?,
+        _ => {}
+    }
+    super::namespace::put(ctx, &row);
+    done
 }
 
 /// Records that a shard has finished a sweep. After the last shard the sweep ends, and a deleted namespace is removed.
@@ -42,8 +78,8 @@ pub fn end(ctx: &mut Context<'_, '_>, op: &EndSweep) -> Decided<answer::Kind> {
     if over && drop {
         remove(ctx, &row)?;
     } else if over && wakes {
-        row.migration = None;
-        if row.archival.is_some() {
+        let is_repeated = row.migration.take_if(|migration| migration.stage() == Stage::Waking).is_none();
+        if row.archival.is_some() || is_repeated {
             begin_retention(ctx, &mut row)?;
         }
         super::namespace::put(ctx, &row);
@@ -68,4 +104,67 @@ fn remove(ctx: &mut Context<'_, '_>, row: &Namespace) -> Decided<()> {
     let name = row.info.as_ref().map(|info| info.name.clone()).unwrap_or_default();
     ctx.txn.effect(Effect::NamespaceChanged { id: row.id.clone(), name });
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::op::op::Kind;
+    use crate::op::{InitCluster, Op, Proposal, Resync, TimeAndSeed};
+    use crate::state::Migration;
+    use crate::time::DAY;
+    use crate::{apply, Format, MemoryKv, Txn};
+
+    const ID: &str = "11111111-1111-4111-8111-111111111111";
+    const NOW: i64 = 9 * DAY;
+
+    /// Applies an op to the system shard of a cluster with one data shard and this namespace, and returns the namespace.
+    fn after(row: &Namespace, kind: Kind) -> Namespace {
+        let kv = MemoryKv::default();
+        let mut txn = Txn::new(&kv);
+        tables::put_namespace(&mut txn, &Namespace { id: ID.into(), ..row.clone() });
+        let cluster = Some(Cluster { cluster_id: "c".into(), data_shards: 1, ..Default::default() });
+        for kind in [Kind::InitCluster(InitCluster { cluster, ..Default::default() }), kind] {
+            let time_and_seed = Some(TimeAndSeed { now: NOW, ..Default::default() });
+            let (op, format) = (Some(Op { kind: Some(kind) }), Format::NEWEST.number());
+            apply(&mut txn, &Proposal { time_and_seed, op, format, ..Default::default() }).expect("no fault");
+        }
+        tables::namespace(&txn, ID).expect("readable").expect("it was put")
+    }
+
+    fn repeated(row: &Namespace) -> Namespace {
+        assert!(needs_repeat(row, NOW));
+        let row = after(row, Kind::Resync(Resync { namespace_id: ID.into() }));
+        assert!(!needs_repeat(&row, NOW));
+        row
+    }
+
+    fn imported(stage: Option<Stage>) -> Namespace {
+        let migration = stage.map(|stage| Migration { stage: stage.into(), copied_until: 5, ..Default::default() });
+        Namespace { import_epoch: 1, import_cut: DAY, migration, ..Default::default() }
+    }
+
+    #[test]
+    fn a_finished_import_is_woken_again_and_keeps_its_stage() {
+        for stage in [None, Some(Stage::Sealed)] {
+            let row = repeated(&imported(stage));
+            assert_eq!(row.sweep.as_ref().and_then(|sweep| sweep.wake), Some(DAY - MESSAGE_TIME));
+            let row = after(&row, Kind::EndSweep(EndSweep { namespace_id: ID.into(), number: row.sweeps, shard: 1 }));
+            assert_eq!(row.migration, imported(stage).migration);
+            assert!(row.sweep.is_some_and(|retention| retention.wake.is_none()));
+        }
+    }
+
+    #[test]
+    fn an_unfinished_import_stays_dormant_and_copies_everything_again() {
+        let row = repeated(&imported(Some(Stage::Copying)));
+        assert_eq!((row.sweep, row.migration.map(|migration| migration.copied_until)), (None, Some(0)));
+    }
+
+    #[test]
+    fn a_deletion_begins_again_in_all_shards() {
+        let sweep = Sweep { number: 1, drop: true, keep_until: 7, shards_done: vec![1], ..Default::default() };
+        let row = repeated(&Namespace { sweeps: 1, sweep: Some(sweep.clone()), ..imported(None) });
+        assert_eq!(row.sweep, Some(Sweep { number: 2, shards_done: Vec::new(), ..sweep }));
+    }
 }

@@ -44,7 +44,7 @@ pub(super) fn step(script: &mut Script, verb: &str, words: &Words<'_>) -> bool {
             script.harness.propose(Kind::AckOutbox(AckOutbox { ids: messages.iter().map(|row| row.id).collect() }));
             script.say(&format!("{} lost", messages.len()));
         }
-        "resync" => drop(script.propose(Kind::Resync(Resync {}))),
+        "resync" => drop(script.propose(Kind::Resync(Resync::default()))),
         _ => return false,
     }
     true

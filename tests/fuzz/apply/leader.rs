@@ -159,7 +159,7 @@ pub fn recover(world: &mut World, choices: &mut Choices<'_>) {
     }
     let quarantined = tables::quarantines(&world.data.kv, None, 8).expect("no fault");
     if choices.one_in(4) {
-        world.propose(Kind::Resync(Resync {}));
+        world.propose(Kind::Resync(Resync::default()));
     } else if choices.one_in(8) {
         let rule = choices.of(&["AAA-14", "AAA12", "AAA-1BBB,M10.1.0,M4.1.0", "no rule"]);
         world.propose(Kind::TimeZones(examples::op(choices.below(8) as u64, "2026a", &[("Europe/Berlin", rule)])));

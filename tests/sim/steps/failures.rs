@@ -79,7 +79,7 @@ pub fn lose_message(world: &mut World, random: &mut Random) -> Checked {
 pub fn resync(world: &mut World, random: &mut Random) -> Checked {
     for shard in world.data_shards() {
         world.shards[shard].leader_format = world.format();
-        world.call(random, shard, Kind::Resync(Resync {}))?;
+        world.call(random, shard, Kind::Resync(Resync::default()))?;
     }
     Ok(())
 }

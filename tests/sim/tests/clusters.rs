@@ -141,7 +141,8 @@ fn a_node_that_was_left_behind_neither_stops_nor_seals_its_cluster() {
 }
 
 #[test]
-fn a_recovered_replica_that_has_missed_a_promotion_accepts_writes() {
+fn a_recovered_replica_catches_up_with_a_sweep_and_a_promotion() {
+    passes(&["1000707"], "faults");
     passes(&["1000807"], "promotions");
 }
 

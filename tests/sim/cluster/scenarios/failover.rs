@@ -13,7 +13,7 @@ use statemachine::testing::harness::START;
 use tokio::time::{sleep, timeout};
 
 use super::mishaps::backup_catches_up;
-use super::recoveries::{open_for_recovery, recover_all};
+use super::recoveries::{open_for_recovery, recover_with_the_last_replica};
 use crate::faults::{self, BucketFault, Fault, LinkFault};
 use crate::load::{self, Load};
 use crate::machines::Order;
@@ -404,11 +404,7 @@ pub async fn survivor_has_missed_the_promotion() {
     let is_standby = stale.plan(Vec::new()).and_then(|plan| stale.leaves_standby(&plan)).expect("it has all shards");
     require(is_standby, "truth", || "a standby is recovered without a word".into());
     drop(stale);
-    machines::remove(&machines::data_dir(102).join("state/1"));
-    standby.nodes.remove(0);
-    standby.forget_founders();
-    recover_all(&standby);
-    standby.start_all().await;
+    recover_with_the_last_replica(&mut standby).await;
     let accepts = async || writes(&standby).await.then_some(()).ok_or_else(|| "the shard is read-only".to_owned());
     eventually(60, "progress", accepts).await;
 }

@@ -7,8 +7,10 @@ use everstep_cluster::{Recovery, RecoveryPlan};
 use everstep_storage::identity::Note;
 use everstep_storage::{LogStore, ReplicaDirectory, Resources, FIRST_ENTRY};
 use proto::everstep::admin::v1::Survey;
-use proto::temporal::api::common::v1::{Payload, Payloads};
-use proto::temporal::api::workflowservice::v1::StartWorkflowExecutionRequest;
+use proto::temporal::api::common::v1::{Payload, Payloads, WorkflowExecution};
+use proto::temporal::api::namespace::v1::NamespaceConfig;
+use proto::temporal::api::workflowservice::v1::{self as service, StartWorkflowExecutionRequest};
+use statemachine::time::{duration, SECOND};
 
 use super::failover;
 use super::growth::{add_nodes, ask_for_shards, begin_splits, come_to_rest};
@@ -19,7 +21,7 @@ use crate::load::{self, Load};
 use crate::machines::{self, Order};
 use crate::operator::{bring_up, eventually, seconds, serving, within};
 use crate::site::{address, Site, PEER_PORT};
-use crate::workers::client;
+use crate::workers::{client, NAMESPACE};
 use crate::world::{self, pick, require};
 
 pub(super) fn open_for_recovery(site: &Site, node: u64) -> Recovery {
@@ -43,6 +45,48 @@ pub(super) fn recover_all(site: &Site) -> Vec<Survey> {
         recovery.run(plan).expect("it is written");
     }
     surveys
+}
+
+/// Recovers a cluster of three from its last two nodes, with the last one's replica of the only data shard.
+pub(super) async fn recover_with_the_last_replica(site: &mut Site) {
+    site.nodes.remove(0);
+    machines::remove(&machines::data_dir(site.nodes[0]).join("state/1"));
+    site.forget_founders();
+    recover_all(site);
+    site.start_all().await;
+}
+
+/// A node is down while a shorter retention deletes a closed workflow, and the recovery keeps its replica.
+pub async fn survivor_has_missed_a_sweep() {
+    let mut site = Site::new(1..=3, None).with_one_shard().with_archive();
+    bring_up(&site).await;
+    load::start_order(client(1), "closed", "nobody").await.expect("the cluster works");
+    let (namespace, execution) =
+        (NAMESPACE.to_owned(), Some(WorkflowExecution { workflow_id: "closed".into(), ..Default::default() }));
+    let terminate = service::TerminateWorkflowExecutionRequest {
+        namespace: namespace.clone(),
+        workflow_execution: execution.clone(),
+        ..Default::default()
+    };
+    within(20, client(1).terminate_workflow_execution(terminate)).await.expect("the cluster works");
+    seconds(2).await;
+    faults::inject([Fault::Terminated(3)]).await;
+    seconds(10).await;
+    let config = NamespaceConfig { workflow_execution_retention_ttl: Some(duration(SECOND)), ..Default::default() };
+    let update =
+        service::UpdateNamespaceRequest { namespace: namespace.clone(), config: Some(config), ..Default::default() };
+    within(20, client(1).update_namespace(update)).await.expect("two nodes work");
+    let describe = service::DescribeWorkflowExecutionRequest { namespace, execution };
+    let is_deleted = async || match within(10, client(2).describe_workflow_execution(describe.clone())).await {
+        Err(error) if error.code() == tonic::Code::NotFound => Ok(()),
+        other => Err(format!("the workflow outlives its retention: {:?}", other.map(drop))),
+    };
+    eventually(30, "progress", is_deleted).await;
+    faults::inject([1, 2].map(Fault::Terminated)).await;
+    seconds(30).await;
+    faults::heal();
+    recover_with_the_last_replica(&mut site).await;
+    eventually(30, "progress", is_deleted).await;
 }
 
 /// All survivors start at other peer addresses than their rows have.
