@@ -50,7 +50,9 @@ const LOOKUP_RUNS: usize = 200;
 pub async fn finish(migration: &Arc<Migration>, concessions: Concessions) -> anyhow::Result<Report> {
     let (started, mut report) = (Instant::now(), Report::default());
     let (source, target) = (&migration.source, &migration.target);
-    let epoch = match standing(migration).await? {
+    let standing = standing(migration).await?;
+    let was_finished = matches!(standing, Standing::Finished(_));
+    let epoch = match standing {
         Standing::Finished(epoch) => epoch,
         unfinished => match hand_over(migration, unfinished, concessions, &mut report).await? {
             Some(epoch) => epoch,
@@ -73,14 +75,12 @@ pub async fn finish(migration: &Arc<Migration>, concessions: Concessions) -> any
     report.count("seconds", started.elapsed().as_secs_f64().ceil() as i64);
     let covered = crate::references::covered(source, &mut report);
     let done = format!("{} serves the namespace {:?} now.", migration.target, migration.target.namespace);
+    let outcome = match was_finished {
+        true => format!("{done} The import was finished before, so nothing was copied or compared: run `verify`."),
+        false => format!("{done} It has the work {covered}."),
+    };
     let is_ok = report.problem_count == 0 || concessions.leave_refused;
-    Ok(Report {
-        ok: is_ok,
-        ..report.conclude(
-            format!("{done} It has the work {covered}."),
-            format!("{done} What is named above has stayed behind."),
-        )
-    })
+    Ok(Report { ok: is_ok, ..report.conclude(outcome, format!("{done} What is named above has stayed behind.")) })
 }
 
 /// Makes the last pass and finishes the import. Returns its epoch, or `None` if something is refused.
