@@ -261,7 +261,7 @@ rules! {
     Archival since V4;
     /// A patch counts as a schedule's last event, so that it never deletes a schedule that has no further actions.
     PatchKeepsSchedule since V4;
-    /// A resync can repeat a namespace's sweeps, which a shard that has lost entries may have missed.
+    /// A resync can repeat a namespace's sweeps, which a shard that has lost entries may have missed. Retention waits for them.
     SweepsRepeated since V4;
 }
 

@@ -5,10 +5,13 @@ use crate::op::{answer, ChangeRetention, SweepAnswer};
 use crate::reject::Decided;
 use crate::state::NamespaceHere;
 use crate::tables::{self, DeadlineKey, DeadlineKind, List};
-use crate::{archive, paging, quarantine, Context};
+use crate::time::SECOND;
+use crate::{archive, paging, quarantine, Context, Rule};
 
 /// Maximum number of runs that one op examines.
 const PAGE_MAX: u32 = 1024;
+/// A shard that has lost entries may have missed a longer retention or an archive. The repeated sweeps have this long to tell it.
+pub const SPARED_AFTER_LOSS: i64 = 3600 * SECOND;
 
 /// Arms the deletion of a run that has just closed, using the latest retention that the shard knows for its namespace.
 pub fn arm(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<()> {
@@ -40,10 +43,15 @@ pub fn expire(ctx: &mut Context<'_, '_>, key: &DeadlineKey) -> Decided<()> {
     if run.is_open() || run.row.retention_deadline != key.due {
         return Ok(());
     }
-    match archive::waiting::holds_back(ctx, &mut run)? {
-        true => Ok(()),
-        false => delete::remove(ctx, run),
+    if archive::waiting::holds_back(ctx, &mut run)? {
+        return Ok(());
     }
+    let (closed, lost_at) = (run.row.close_time, ctx.shard.lost_at);
+    let spared_until = lost_at.saturating_add(SPARED_AFTER_LOSS);
+    if ctx.has(Rule::SweepsRepeated) && closed < lost_at && ctx.now < spared_until {
+        return change_one(ctx, run, spared_until.saturating_sub(closed));
+    }
+    delete::remove(ctx, run)
 }
 
 /// Applies a changed retention or archival to a page of closed runs. Open runs get them when they close.

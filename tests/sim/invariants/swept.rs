@@ -1,12 +1,13 @@
 //! After a sweep's last page, a shard has no execution left in a deleted namespace. After a retention change, every
-//! closed run has the new retention.
+//! closed run has the new retention, unless that has ended and the run is spared after a loss of entries.
 
 use statemachine::state::Sweep;
-use statemachine::tables::List;
+use statemachine::tables::{self, List};
+use statemachine::workflow::retention::SPARED_AFTER_LOSS;
 use statemachine::MemoryKv;
 
 use crate::view::ShardView;
-use crate::{require, Checked};
+use crate::{require, sound, Checked};
 
 const NAME: &str = "swept";
 
@@ -17,6 +18,12 @@ pub fn check(kv: &MemoryKv, namespace_id: &str, sweep: &Sweep) -> Checked {
         return require(left.is_none(), NAME, || format!("the namespace is deleted, but not {left:?}"));
     }
     let mut closed = view.runs.iter().filter(|run| run.namespace_id == namespace_id && run.close_time != 0);
-    let missed = closed.find(|run| run.retention_deadline != run.close_time.saturating_add(sweep.retention));
+    let shard = sound(tables::shard_row(kv))?;
+    let missed = closed.find(|run| {
+        let due = run.close_time.saturating_add(sweep.retention);
+        let spared = due..=shard.lost_at.saturating_add(SPARED_AFTER_LOSS);
+        let is_spared = run.close_time < shard.lost_at && due <= shard.time && spared.contains(&run.retention_deadline);
+        run.retention_deadline != due && !is_spared
+    });
     require(missed.is_none(), NAME, || format!("the retention is {}, but not for {missed:?}", sweep.retention))
 }
