@@ -302,7 +302,8 @@ impl Groups {
         let (opened, binary) = (self.opened.lock().remove(&shard), self.binary.clone());
         let stores = run_blocking(move || {
             let log = log.shard(shard)?;
-            if log.bounds().0.is_some() && !directory.exists() {
+            let is_missing = !directory.exists() && directory.parent().is_some_and(|state| state.exists());
+            if is_missing && log.bounds().0.is_some() {
                 let why = format!("{} is missing; put it back, or replace this node", directory.display());
                 return Err(StoreError::corrupt("data directory", why));
             }
