@@ -231,8 +231,7 @@ impl Directory {
     /// Returns the members that are not known to be down, including this node.
     pub fn alive_nodes(&self) -> Vec<u64> {
         self.update_peers();
-        let nodes = self.peers.nodes().into_iter().map(|node| node.node_id);
-        nodes.filter(|&node| node == self.this_node() || !self.peers.is_suspect(node)).collect()
+        self.members().into_iter().filter(|&node| node == self.this_node() || !self.peers.is_suspect(node)).collect()
     }
 
     pub fn members(&self) -> Vec<u64> {
