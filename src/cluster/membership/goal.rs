@@ -18,6 +18,8 @@ pub fn has_planned_voters(status: &ClusterStatusResponse) -> bool {
             .map(|node| node.node_id)
             .collect(),
         up: up(status),
+        drained: nodes().filter(|node| node.kept_drained).map(|node| node.node_id).collect(),
+        pinned: shards().map(|shard| (shard.shard, shard.preferred_leader)).collect(),
         locations: nodes().map(|node| (node.node_id, node.location.clone())).collect(),
         survival: status.survival.clone().unwrap_or_default(),
         voters_now: shards().map(|shard| (shard.shard, shard.voters.iter().copied().collect())).collect(),
@@ -55,5 +57,25 @@ mod tests {
         assert!(is_planned(Loss::TwoNodes, &[1, 2, 3, 4, 5]) && is_planned(Loss::Node, &[1, 3, 4]));
         assert!(!is_planned(Loss::Node, &[1, 2, 3, 4, 5]), "three voters are enough");
         assert!(!is_planned(Loss::Node, &[1, 2, 3]), "two voters share a zone");
+    }
+
+    #[test]
+    fn pinned_leaders_and_drained_nodes_count_as_they_do_for_the_planner() {
+        let is_planned = |voters: &[[u64; 3]], preferred_leader, last_drained| {
+            let node =
+                |node_id| NodeStatus { node_id, up: true, kept_drained: node_id <= last_drained, ..Default::default() };
+            let shard = |(shard, voters): (u32, &[u64; 3])| ShardStatus {
+                shard,
+                voters: voters.to_vec(),
+                preferred_leader,
+                settled: true,
+                ..Default::default()
+            };
+            let (nodes, shards) = ((1..=5).map(node).collect(), (1..).zip(voters).map(shard).collect());
+            has_planned_voters(&ClusterStatusResponse { nodes, shards, ..Default::default() })
+        };
+        let uneven = [[1, 2, 3], [1, 4, 5], [1, 2, 4]];
+        assert!(is_planned(&uneven, 1, 0) && !is_planned(&uneven, 0, 0));
+        assert!(is_planned(&[[1, 2, 3]], 0, 2) && !is_planned(&[[1, 2, 3]], 0, 3));
     }
 }
