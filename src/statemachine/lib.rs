@@ -53,6 +53,7 @@ mod paging;
 pub mod quarantine;
 pub mod reject;
 pub mod resync;
+pub mod retention;
 pub mod retry_policy;
 pub mod rfc3339;
 pub mod schedule;

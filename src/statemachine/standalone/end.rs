@@ -15,7 +15,7 @@ use crate::op::{answer, Done};
 use crate::reject::Decided;
 use crate::tables::{self, DeadlineKey, DeadlineKind};
 use crate::time::SECOND;
-use crate::{checked, Context, Reject, Rule};
+use crate::{checked, retention, Context, Reject, Rule};
 
 const DONE: Decided<answer::Kind> = Ok(answer::Kind::Done(Done {}));
 /// How long a deleted execution's ids are kept to recognise retries. No node retries a request for this long.
@@ -164,12 +164,8 @@ fn removal(execution: &Execution) -> DeadlineKey {
     DeadlineKey { due, kind: DeadlineKind::Standalone, run: execution.key, entity: REMOVAL, stamp: 0 }
 }
 
-/// Returns when a closed execution's retention ends, or `None` without a retention. A newer namespace retention that
-/// the shard knows overrides the execution's own.
 fn end_of_retention(ctx: &Context<'_, '_>, row: &Row) -> Decided<Option<i64>> {
-    let newest = tables::namespace_here(ctx.txn, &row.namespace_id)?.retention;
-    let retention = if newest > 0 { newest } else { row.retention };
-    Ok((retention > 0).then(|| row.close_time.saturating_add(retention)))
+    retention::end(ctx, &row.namespace_id, row.retention, row.close_time)
 }
 
 /// Sets the deadline that removes a closing execution when its retention ends.

@@ -13,10 +13,11 @@ use crate::op::{
     answer, op::Kind, ActivityTaskStarted, CompleteActivity, FailActivity, Poller, Reservation, ReturnTask,
 };
 use crate::reject::code;
+use crate::retention::SPARED_AFTER_LOSS;
 use crate::testing::harness::apply_to;
 use crate::testing::Harness;
 use crate::time::{duration, timestamp, SECOND};
-use crate::{Format, TaskType};
+use crate::{tables, Format, TaskType};
 
 fn start(harness: &Harness) -> Kind {
     start_with(harness, |_| {})
@@ -191,4 +192,23 @@ fn a_start_with_a_delay_or_in_format_2_is_not_eager() {
         }));
         assert!(matches!(started.answer.kind, Some(answer::Kind::Standalone(_))), "{started:?}");
     }
+}
+
+#[test]
+fn a_closed_activity_is_kept_for_an_hour_after_a_loss_of_entries() {
+    let mut harness = Harness::default();
+    harness.namespace.retention = 60 * SECOND;
+    let kind = start(&harness);
+    harness.propose(kind);
+    let task = poll(&mut harness).task;
+    harness.propose(Kind::CompleteActivity(CompleteActivity { task, ..Default::default() }));
+    harness.now += SECOND;
+    harness.propose(Kind::Resync(Default::default()));
+    let mut is_kept_after = |time| {
+        harness.now += time;
+        harness.tick();
+        tables::latest_standalone(&harness.kv, &harness.namespace.id, "a").expect("readable").is_some()
+    };
+    assert!(is_kept_after(SPARED_AFTER_LOSS - SECOND));
+    assert!(!is_kept_after(2 * SECOND));
 }

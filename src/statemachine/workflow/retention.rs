@@ -3,15 +3,13 @@
 use super::{delete, Run};
 use crate::op::{answer, ChangeRetention, SweepAnswer};
 use crate::reject::Decided;
+use crate::retention::spared_until;
 use crate::state::NamespaceHere;
 use crate::tables::{self, DeadlineKey, DeadlineKind, List};
-use crate::time::SECOND;
-use crate::{archive, paging, quarantine, Context, Rule};
+use crate::{archive, paging, quarantine, Context};
 
 /// Maximum number of runs that one op examines.
 const PAGE_MAX: u32 = 1024;
-/// A shard that has lost entries may have missed a longer retention or an archive. The repeated sweeps have this long to tell it.
-pub const SPARED_AFTER_LOSS: i64 = 3600 * SECOND;
 
 /// Arms the deletion of a run that has just closed, using the latest retention that the shard knows for its namespace.
 pub fn arm(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<()> {
@@ -46,12 +44,11 @@ pub fn expire(ctx: &mut Context<'_, '_>, key: &DeadlineKey) -> Decided<()> {
     if archive::waiting::holds_back(ctx, &mut run)? {
         return Ok(());
     }
-    let (closed, lost_at) = (run.row.close_time, ctx.shard.lost_at);
-    let spared_until = lost_at.saturating_add(SPARED_AFTER_LOSS);
-    if ctx.has(Rule::SweepsRepeated) && closed < lost_at && ctx.now < spared_until {
-        return change_one(ctx, run, spared_until.saturating_sub(closed));
+    let closed = run.row.close_time;
+    match spared_until(ctx, closed).filter(|until| ctx.now < *until) {
+        Some(until) => change_one(ctx, run, until.saturating_sub(closed)),
+        None => delete::remove(ctx, run),
     }
-    delete::remove(ctx, run)
 }
 
 /// Applies a changed retention or archival to a page of closed runs. Open runs get them when they close.

@@ -1,9 +1,9 @@
 //! After a sweep's last page, a shard has no execution left in a deleted namespace. After a retention change, every
 //! closed run has the new retention, unless that has ended and the run is spared after a loss of entries.
 
+use statemachine::retention::SPARED_AFTER_LOSS;
 use statemachine::state::Sweep;
 use statemachine::tables::{self, List};
-use statemachine::workflow::retention::SPARED_AFTER_LOSS;
 use statemachine::MemoryKv;
 
 use crate::view::ShardView;

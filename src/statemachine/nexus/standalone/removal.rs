@@ -6,7 +6,7 @@ use super::{list_entry, Execution};
 use crate::reject::Decided;
 use crate::tables::{self, DeadlineKey, DeadlineKind, RunKey};
 use crate::time::SECOND;
-use crate::Context;
+use crate::{retention, Context};
 
 /// How long a deleted execution's ids are kept to recognise retries. No node retries a request for this long.
 const CALLS_KEPT: i64 = 120 * SECOND;
@@ -15,11 +15,8 @@ fn deadline(execution: &Execution) -> DeadlineKey {
     DeadlineKey::new(execution.row.removal_due, DeadlineKind::StandaloneOperation, execution.key)
 }
 
-/// Returns when a closed execution's retention ends. A newer retention of the namespace overrides the execution's own.
 fn end_of_retention(ctx: &Context<'_, '_>, row: &Row) -> Decided<Option<i64>> {
-    let newest = tables::namespace_here(ctx.txn, &row.namespace_id)?.retention;
-    let retention = if newest > 0 { newest } else { row.retention };
-    Ok((retention > 0 && !row.deleted).then(|| row.close_time.saturating_add(retention)))
+    Ok(retention::end(ctx, &row.namespace_id, row.retention, row.close_time)?.filter(|_| !row.deleted))
 }
 
 pub(super) fn arm(ctx: &mut Context<'_, '_>, execution: &mut Execution) -> Decided<()> {
