@@ -71,7 +71,10 @@ pub async fn finish(migration: &Arc<Migration>, concessions: Concessions) -> any
         owner::seal(source, epoch, true).await?;
     }
     endpoints::copy(migration, &mut report).await?;
-    await_waking(&migration.target).await?;
+    await_waking(target).await?;
+    if was_finished && target.migration().await?.namespace.is_some_and(|row| row.resynced > row.import_cut) {
+        bail!("the import was finished before, but {target} may have lost some of it in a recovery: run `verify`");
+    }
     report.count("seconds", started.elapsed().as_secs_f64().ceil() as i64);
     let covered = crate::references::covered(source, &mut report);
     let done = format!("{} serves the namespace {:?} now.", migration.target, migration.target.namespace);
