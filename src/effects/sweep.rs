@@ -11,7 +11,7 @@ use proto::everstep::migration::v1::{self as migration, Wake};
 use statemachine::archive::settings::for_shards;
 use statemachine::op::{answer, op, ChangeRetention, DropNamespace, EndSweep, NamespaceMetadata, Op, Resync};
 use statemachine::state::{Namespace, Sweep};
-use statemachine::system::sweep::{needs_repeat, shards_left};
+use statemachine::system::sweep::{dropped_epoch, lost_at, needs_repeat, shards_left};
 use statemachine::{tables, Rule};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout, Instant};
@@ -61,8 +61,7 @@ pub(super) async fn sweep(router: Arc<Router>, changed: Arc<Notify>) {
 /// Returns the namespaces with an unfinished sweep, and with `true` those whose sweeps must be repeated first.
 fn pending(router: &Router) -> Result<Vec<(Namespace, bool)>, statemachine::Fault> {
     let Some(rows) = router.directory.local(SYSTEM_SHARD) else { return Ok(Vec::new()) };
-    // After a recovery or a forced promotion, a data shard may be behind the system shard.
-    let lost_at = tables::shard_row(&rows)?.lost_at.max(tables::cluster(&rows)?.map_or(0, |cluster| cluster.recovered));
+    let lost_at = lost_at(&rows)?;
     let can_repeat = router.directory.format().has(Rule::SweepsRepeated);
     let (mut found, mut after) = (Vec::new(), None::<String>);
     loop {
@@ -118,7 +117,7 @@ async fn sweep_shard(router: &Arc<Router>, row: &Namespace, sweep: &Sweep, shard
     loop {
         let namespace_id = row.id.clone();
         let kind = if sweep.drop {
-            op::Kind::DropNamespace(DropNamespace { namespace_id, max: DROP_PAGE, import_epoch: row.import_epoch })
+            op::Kind::DropNamespace(DropNamespace { namespace_id, max: DROP_PAGE, import_epoch: dropped_epoch(row) })
         } else if let Some(closed_since) = sweep.wake {
             wake(row, Wake { from, max: WAKE_PAGE, closed_since })
         } else {

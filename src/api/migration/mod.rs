@@ -22,8 +22,10 @@ use proto::temporal::api::namespace::v1::NamespaceInfo;
 use statemachine::archive::settings::is_enabled;
 use statemachine::op::op::Kind as OpKind;
 use statemachine::op::{answer, NamespaceMetadata};
+use statemachine::reject::code;
 use statemachine::state::migration::Stage;
 use statemachine::state::{self};
+use statemachine::system::sweep::is_clearing;
 use statemachine::{migration, tables, Reject, Rule};
 use tonic::{Request, Response, Status};
 
@@ -142,6 +144,7 @@ fn archive_uri(frontend: &Frontend) -> Option<String> {
 async fn change(frontend: &Frontend, call: Call<ChangeMigrationRequest>) -> Result<ChangeMigrationResponse, ApiError> {
     let (name, mut op) = (&call.message.namespace, call.message.op.clone().unwrap_or_default());
     let found = find(frontend, &call, name).await?;
+    let begins = matches!(op.kind, Some(Kind::BeginImport(_)));
     step(Some(&op)).ok_or_else(|| Reject::invalid_argument("this is no change of a migration's stage"))?;
     op.namespace = Some(match (&mut op.kind, found) {
         (Some(Kind::BeginImport(begin)), _) => {
@@ -158,6 +161,10 @@ async fn change(frontend: &Frontend, call: Call<ChangeMigrationRequest>) -> Resu
     let done = frontend.propose_to_system(OpKind::Migration(op), call.until(CALL_TIMEOUT)).await?;
     frontend.await_limits_of(name, call.until(CALL_TIMEOUT)).await;
     match done.answer {
+        answer::Kind::Namespace(changed) if begins && changed.namespace.as_ref().is_some_and(is_clearing) => {
+            Err(Reject::new(code::UNAVAILABLE, "the runs of an earlier namespace with this id are being deleted")
+                .into())
+        }
         answer::Kind::Namespace(changed) => Ok(ChangeMigrationResponse { namespace: changed.namespace }),
         _ => Err(ApiError::Internal("unexpected answer to a change of a migration")),
     }

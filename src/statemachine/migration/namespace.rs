@@ -11,7 +11,7 @@ use crate::state::migration::Stage;
 use crate::state::{Migration, Namespace, Sweep};
 use crate::system::{namespace, sweep};
 use crate::time::{duration, DAY};
-use crate::{archive, checked, tables, Context, Reject};
+use crate::{archive, checked, tables, Context, Reject, Rule};
 
 fn stage(row: &Namespace) -> Option<Stage> {
     row.migration.map(|migration| migration.stage())
@@ -23,9 +23,8 @@ fn store(ctx: &mut Context<'_, '_>, row: Namespace) -> answer::Kind {
 }
 
 fn find(ctx: &Context<'_, '_>, op: checked::Migration<'_>) -> Decided<Namespace> {
-    let is_deleted = |row: &Namespace| row.info.as_ref().is_some_and(|info| info.state() == NamespaceState::Deleted);
-    let row =
-        tables::namespace(ctx.txn, &op.namespace.id)?.filter(|row| row.import_epoch == op.epoch && !is_deleted(row));
+    let row = tables::namespace(ctx.txn, &op.namespace.id)?
+        .filter(|row| row.import_epoch == op.epoch && !namespace::is_deleted(row));
     Ok(row.ok_or_else(|| Reject::namespace_not_found(&op.namespace.name))?)
 }
 
@@ -78,8 +77,8 @@ fn new(ctx: &mut Context<'_, '_>, sent: &NamespaceInfo, stage: Stage) -> Decided
         return Err(Reject::invalid_argument("the namespace's id is not a UUID").into());
     }
     if let Some(other) = tables::namespace(ctx.txn, &id)? {
-        let name = other.info.unwrap_or_default().name;
-        return Err(match other.sweep.is_some_and(|sweep| sweep.drop) {
+        let (is_deleted, name) = (namespace::is_deleted(&other), other.info.unwrap_or_default().name);
+        return Err(match is_deleted {
             true => Reject::new(code::UNAVAILABLE, format!("the namespace {name:?} has this id, and is being deleted")),
             false => Reject::new(code::ALREADY_EXISTS, format!("the namespace {name:?} has this id")),
         }
@@ -87,7 +86,11 @@ fn new(ctx: &mut Context<'_, '_>, sent: &NamespaceInfo, stage: Stage) -> Decided
     }
     crate::settings::adopt(ctx, &sent.name, &id)?;
     let migration = Some(Migration { stage: stage as i32, ..Default::default() });
-    Ok(Namespace { id, created: ctx.now, import_epoch: ctx.now, migration, ..Default::default() })
+    let mut row = Namespace { id, created: ctx.now, import_epoch: ctx.now, migration, ..Default::default() };
+    if stage == Stage::Copying && ctx.has(Rule::SweepsRepeated) && sweep::lost_at(ctx.txn)? != 0 {
+        sweep::begin_clearing(ctx, &mut row)?;
+    }
+    Ok(row)
 }
 
 pub(super) fn record_copy(

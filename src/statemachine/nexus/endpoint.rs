@@ -1,7 +1,7 @@
 //! Nexus endpoints on the system shard: a name for a task queue or a URL, and the namespaces that may call it.
 
 use proto::everstep::nexus::v1::{AllowCallers, CreateEndpoint, DeleteEndpoint, Endpoint, UpdateEndpoint};
-use proto::temporal::api::enums::v1::{NamespaceState, ResourceExhaustedCause};
+use proto::temporal::api::enums::v1::ResourceExhaustedCause;
 use proto::temporal::api::nexus::v1::endpoint_target::Variant;
 use proto::temporal::api::nexus::v1::EndpointSpec;
 
@@ -89,8 +89,7 @@ fn store(ctx: &mut Context<'_, '_>, row: Endpoint, spec: Option<&EndpointSpec>, 
 
 fn namespace_id(ctx: &Context<'_, '_>, name: &str) -> Decided<Option<String>> {
     let found = tables::namespace_by_name(ctx.txn, name)?;
-    let exists = |state: NamespaceState| state != NamespaceState::Deleted;
-    Ok(found.filter(|row| row.info.as_ref().is_some_and(|info| exists(info.state()))).map(|row| row.id))
+    Ok(found.filter(|row| !crate::system::namespace::is_deleted(row)).map(|row| row.id))
 }
 
 pub fn delete(ctx: &mut Context<'_, '_>, op: &DeleteEndpoint) -> Decided<answer::Kind> {

@@ -210,6 +210,10 @@ pub fn deprecate(ctx: &mut Context<'_, '_>, op: &DeprecateNamespace) -> Decided<
     Ok(answer::Kind::Done(Done {}))
 }
 
+pub fn is_deleted(row: &state::Namespace) -> bool {
+    row.info.as_ref().is_some_and(|info| info.state() == NamespaceState::Deleted)
+}
+
 /// Marks a namespace as deleted and frees its name. A sweep then deletes its runs, and finally its row.
 pub fn delete(ctx: &mut Context<'_, '_>, op: &DeleteNamespace) -> Decided<answer::Kind> {
     let mut row = if op.namespace.is_empty() {

@@ -2,13 +2,14 @@
 //! every data shard has applied it to its runs, page by page. The leader of the system shard drives it (`effects`), and
 //! its successor continues from the row. After shards have lost entries, it has the sweeps repeated.
 
+use super::namespace::is_deleted;
 use crate::migration::MESSAGE_TIME;
 use crate::op::{answer, Done, EndSweep};
 use crate::reject::Decided;
 use crate::split::layout;
 use crate::state::migration::Stage;
 use crate::state::{Cluster, Namespace, Sweep};
-use crate::{tables, Context, Effect, Fault};
+use crate::{tables, Context, Effect, Fault, Kv};
 
 /// Starts a sweep, replacing any sweep in progress for the namespace.
 pub fn begin(ctx: &Context<'_, '_>, row: &mut Namespace, sweep: Sweep) -> Decided<()> {
@@ -21,13 +22,33 @@ pub fn begin(ctx: &Context<'_, '_>, row: &mut Namespace, sweep: Sweep) -> Decide
 }
 
 /// Starts the sweep that gives closed runs the namespace's retention, and hands them to its archive. It never replaces one that
-/// wakes an import, which starts it when it ends.
+/// clears or wakes an import, which starts it when it ends.
 pub fn begin_retention(ctx: &Context<'_, '_>, row: &mut Namespace) -> Decided<()> {
-    if row.sweep.as_ref().is_some_and(|sweep| sweep.wake.is_some()) {
+    if row.sweep.as_ref().is_some_and(|sweep| sweep.wake.is_some()) || is_clearing(row) {
         return Ok(());
     }
     let retention = super::namespace::retention(row);
     begin(ctx, row, Sweep { retention, ..Default::default() })
+}
+
+/// Starts the sweep that deletes the runs of an earlier namespace with an import's id. A shard that has lost entries may have missed
+/// their deletion.
+pub fn begin_clearing(ctx: &Context<'_, '_>, row: &mut Namespace) -> Decided<()> {
+    begin(ctx, row, Sweep { drop: true, ..Default::default() })
+}
+
+pub fn is_clearing(row: &Namespace) -> bool {
+    row.sweep.as_ref().is_some_and(|sweep| sweep.drop) && !is_deleted(row)
+}
+
+/// Returns the latest import whose runs the namespace's sweep deletes.
+pub fn dropped_epoch(row: &Namespace) -> i64 {
+    row.import_epoch.saturating_sub(is_clearing(row).into())
+}
+
+/// Returns the time of the last recovery or forced promotion, after which a data shard may be behind the system shard, or 0.
+pub fn lost_at(kv: &dyn Kv) -> Result<i64, Fault> {
+    Ok(tables::shard_row(kv)?.lost_at.max(tables::cluster(kv)?.map_or(0, |cluster| cluster.recovered)))
 }
 
 /// Returns whether a shard that has lost entries at this time may have missed a sweep or a copy, which was not repeated since.
@@ -53,6 +74,7 @@ pub fn repeat(ctx: &mut Context<'_, '_>, namespace_id: &str) -> Decided<answer::
             let wake = Some(row.import_cut.saturating_sub(MESSAGE_TIME));
             begin(ctx, &mut row, Sweep { wake, ..Default::default() })?;
         }
+        _ if stage == Some(Stage::Copying) => begin_clearing(ctx, &mut row)?,
         _ if row.sweeps > 0 => begin_retention(ctx, &mut row)?,
         _ => {}
     }
@@ -75,11 +97,11 @@ pub fn end(ctx: &mut Context<'_, '_>, op: &EndSweep) -> Decided<answer::Kind> {
     if over {
         row.sweep = None;
     }
-    if over && drop {
+    if over && drop && is_deleted(&row) {
         remove(ctx, &row)?;
-    } else if over && wakes {
-        let is_repeated = row.migration.take_if(|migration| migration.stage() == Stage::Waking).is_none();
-        if row.archival.is_some() || is_repeated {
+    } else if over && (drop || wakes) {
+        let is_first_waking = row.migration.take_if(|migration| migration.stage() == Stage::Waking).is_some();
+        if row.archival.is_some() || !is_first_waking {
             begin_retention(ctx, &mut row)?;
         }
         super::namespace::put(ctx, &row);
@@ -156,9 +178,12 @@ mod tests {
     }
 
     #[test]
-    fn an_unfinished_import_stays_dormant_and_copies_everything_again() {
+    fn an_unfinished_import_is_cleared_of_earlier_runs_and_copies_everything_again() {
         let row = repeated(&imported(Some(Stage::Copying)));
-        assert_eq!((row.sweep, row.migration.map(|migration| migration.copied_until)), (None, Some(0)));
+        assert!(is_clearing(&row) && dropped_epoch(&row) < row.import_epoch);
+        let row = after(&row, Kind::EndSweep(EndSweep { namespace_id: ID.into(), number: row.sweeps, shard: 1 }));
+        assert_eq!(row.migration, Some(Migration { stage: Stage::Copying.into(), ..Default::default() }));
+        assert!(row.sweep.is_some_and(|retention| !retention.drop && retention.wake.is_none()));
     }
 
     #[test]

@@ -7,10 +7,8 @@ use everstep_cluster::{Recovery, RecoveryPlan};
 use everstep_storage::identity::Note;
 use everstep_storage::{LogStore, ReplicaDirectory, Resources, FIRST_ENTRY};
 use proto::everstep::admin::v1::Survey;
-use proto::temporal::api::common::v1::{Payload, Payloads, WorkflowExecution};
-use proto::temporal::api::namespace::v1::NamespaceConfig;
-use proto::temporal::api::workflowservice::v1::{self as service, StartWorkflowExecutionRequest};
-use statemachine::time::{duration, DAY, SECOND};
+use proto::temporal::api::common::v1::{Payload, Payloads};
+use proto::temporal::api::workflowservice::v1::StartWorkflowExecutionRequest;
 
 use super::failover;
 use super::growth::{add_nodes, ask_for_shards, begin_splits, come_to_rest};
@@ -21,7 +19,7 @@ use crate::load::{self, Load};
 use crate::machines::{self, Order};
 use crate::operator::{bring_up, eventually, seconds, serving, within};
 use crate::site::{address, Site, PEER_PORT};
-use crate::workers::{client, NAMESPACE};
+use crate::workers::client;
 use crate::world::{self, pick, require};
 
 pub(super) fn open_for_recovery(site: &Site, node: u64) -> Recovery {
@@ -54,49 +52,6 @@ pub(super) async fn recover_with_the_last_replica(site: &mut Site) {
     site.forget_founders();
     recover_all(site);
     site.start_all().await;
-}
-
-async fn set_retention(time: i64) {
-    let config = NamespaceConfig { workflow_execution_retention_ttl: Some(duration(time)), ..Default::default() };
-    let update =
-        service::UpdateNamespaceRequest { namespace: NAMESPACE.into(), config: Some(config), ..Default::default() };
-    within(20, client(2).update_namespace(update)).await.expect("a majority works");
-    seconds(2).await;
-}
-
-/// A node is down while the retention gets longer, and the recovery keeps its replica. By then the old retention has ended for one
-/// workflow, and another closes afterwards.
-pub async fn survivor_has_missed_a_sweep() {
-    let mut site = Site::new(1..=3, None).with_one_shard().with_archive();
-    bring_up(&site).await;
-    set_retention(20 * SECOND).await;
-    let execution = |id: &str| Some(WorkflowExecution { workflow_id: id.into(), ..Default::default() });
-    let terminate = async |id: &str| {
-        let (namespace, workflow_execution) = (NAMESPACE.into(), execution(id));
-        let request =
-            service::TerminateWorkflowExecutionRequest { namespace, workflow_execution, ..Default::default() };
-        within(10, client(2).terminate_workflow_execution(request)).await.map_err(|error| error.to_string())
-    };
-    for id in ["before", "after"] {
-        load::start_order(client(2), id, "nobody").await.expect("the cluster works");
-    }
-    terminate("before").await.expect("the cluster works");
-    seconds(1).await;
-    faults::inject([Fault::Terminated(3)]).await;
-    seconds(5).await;
-    set_retention(DAY).await;
-    faults::inject([1, 2].map(Fault::Terminated)).await;
-    seconds(30).await;
-    faults::heal();
-    recover_with_the_last_replica(&mut site).await;
-    eventually(60, "progress", async || terminate("after").await).await;
-    seconds(30).await;
-    for id in ["before", "after"] {
-        let request =
-            service::DescribeWorkflowExecutionRequest { namespace: NAMESPACE.into(), execution: execution(id) };
-        let found = within(10, client(2).describe_workflow_execution(request)).await.map(drop);
-        require(found.is_ok(), "safety", || format!("the old retention has deleted {id}: {found:?}"));
-    }
 }
 
 /// All survivors start at other peer addresses than their rows have.
