@@ -1,6 +1,7 @@
 //! `everstep cluster shards` and `everstep cluster replicas`, which let a cluster's capacity grow with its nodes.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
@@ -110,6 +111,26 @@ enum Holders {
     All,
 }
 
+impl Holders {
+    /// Returns whether these nodes, and no others, have each data shard up to its commit index in `committed`. That index is taken
+    /// from the first status in which the shard has a leader, so that new writes do not prolong the wait.
+    fn have_the_data(self, status: &ClusterStatusResponse, committed: &mut BTreeMap<u32, u64>) -> bool {
+        for shard in status.shards.iter().filter(|shard| shard.leader != 0) {
+            committed.entry(shard.shard).or_insert(shard.committed);
+        }
+        let is_placed = |shard: &ShardStatus| {
+            let Some(&index) = committed.get(&shard.shard).filter(|_| shard.settled) else { return false };
+            status.nodes.iter().all(|node| {
+                let replica = node.replicas.iter().find(|replica| replica.shard == shard.shard);
+                let applied = replica.map_or(0, |replica| replica.applied);
+                let is_holder = self == Self::All || shard.voters.contains(&node.node_id);
+                node.up && if is_holder { applied >= index.max(1) } else { applied == 0 }
+            })
+        };
+        status.replicas_on_voters == (self == Self::Voters) && status.shards.iter().skip(1).all(is_placed)
+    }
+}
+
 impl Replicas {
     pub(super) async fn run(self, output: Output) -> anyhow::Result<String> {
         let (replicas, who) = match self.on {
@@ -122,21 +143,40 @@ impl Replicas {
             return Ok(begun);
         }
         output.step(&begun)?;
-        let is_over = |status: &ClusterStatusResponse| {
-            let is_placed = |shard: &ShardStatus| {
-                let mut nodes = status.nodes.iter();
-                shard.settled
-                    && nodes.all(|node| {
-                        let has_it =
-                            node.replicas.iter().any(|replica| replica.shard == shard.shard && replica.applied > 0);
-                        node.up && has_it == (self.on == Holders::All || shard.voters.contains(&node.node_id))
-                    })
-            };
-            status.replicas_on_voters == (self.on == Holders::Voters) && status.shards.iter().skip(1).all(is_placed)
-        };
+        let committed = RefCell::default();
+        let is_over = |status: &ClusterStatusResponse| self.on.have_the_data(status, &mut committed.borrow_mut());
         let missed =
             "the choice is recorded, but not all nodes have followed it yet, or another was made meanwhile: see `everstep cluster status`";
         wait(&self.nodes, self.waiting.timeout, &is_over, missed, output).await?;
         Ok(format!("each data shard is stored by {who}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::everstep::admin::v1::{NodeStatus, ReplicaStatus};
+
+    use super::*;
+
+    #[test]
+    fn a_new_replica_counts_once_it_has_what_was_committed_at_the_beginning() {
+        let mut indexes = BTreeMap::new();
+        let mut is_over = |committed, applied_by_node_2| {
+            let node = |(node_id, applied)| {
+                let replicas = vec![ReplicaStatus { shard: 1, applied, ..Default::default() }];
+                NodeStatus { node_id, up: true, replicas, ..Default::default() }
+            };
+            let shard = |shard| ShardStatus {
+                shard,
+                leader: 1,
+                voters: vec![1],
+                committed,
+                settled: true,
+                ..Default::default()
+            };
+            let (nodes, shards) = ([(1, committed), (2, applied_by_node_2)].map(node).into(), [0, 1].map(shard).into());
+            Holders::All.have_the_data(&ClusterStatusResponse { nodes, shards, ..Default::default() }, &mut indexes)
+        };
+        assert_eq!([is_over(90, 0), is_over(95, 25), is_over(99, 90)], [false, false, true]);
     }
 }

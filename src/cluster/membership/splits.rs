@@ -150,7 +150,8 @@ pub fn advice(status: &ClusterStatusResponse) -> Vec<String> {
     let has_spares = data().any(|shard| shard.settled && shard.voters.len() < nodes);
     if has_spares && !status.replicas_on_voters {
         advice.push(
-            "Every node stores every shard. `everstep cluster replicas voters` divides them among the nodes.".into(),
+            "Every shard is copied to every node. `everstep cluster replicas voters` divides them among the nodes."
+                .into(),
         );
     }
     if shards > 0 && progress(status).is_none() && failover::following(status).is_none() {
