@@ -14,6 +14,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::deadlines::{keep_deadlines, Alarm};
 use super::deployments::{check_drainage, copy_routing, reroute_tasks};
+use super::left_behind::delete_left_behind;
 use super::outbound::send_due;
 use super::outbox::deliver;
 use super::postings::make_postings;
@@ -244,6 +245,8 @@ impl LedShard {
             tasks.restart_until("batch operations", stop, move || process(shard, batches.clone()));
             let (upload, flushed) = (context.archive.clone(), self.archive.clone());
             tasks.restart_until("archive", stop, move || upload(shard, flushed.clone()));
+            let deleter = router.clone();
+            tasks.restart_until("runs left behind", stop, move || delete_left_behind(shard, deleter.clone()));
             tasks.restart_until("index of lists", stop, move || make_postings(shard, router.clone()));
         }
     }

@@ -111,7 +111,7 @@ async fn sweep_namespace(router: &Arc<Router>, row: &Namespace) -> bool {
 }
 
 /// Applies the namespace change to one shard, page by page. Returns whether the shard is done.
-async fn sweep_shard(router: &Arc<Router>, row: &Namespace, sweep: &Sweep, shard: u32) -> bool {
+pub(super) async fn sweep_shard(router: &Arc<Router>, row: &Namespace, sweep: &Sweep, shard: u32) -> bool {
     let mut from = Bytes::new();
     let mut changed = 0u64;
     loop {

@@ -1,5 +1,6 @@
 //! A recovery keeps a replica that has missed changes of namespaces.
 
+use everstep_storage::StoppedNode;
 use proto::everstep::migration::v1::{op, BeginImport, Op};
 use proto::everstep::migration_service::v1::migration_service_client::MigrationServiceClient;
 use proto::everstep::migration_service::v1::ChangeMigrationRequest;
@@ -8,15 +9,16 @@ use proto::temporal::api::namespace::v1::{NamespaceConfig, NamespaceInfo};
 use proto::temporal::api::operatorservice::v1::operator_service_client::OperatorServiceClient;
 use proto::temporal::api::operatorservice::v1::DeleteNamespaceRequest;
 use proto::temporal::api::workflowservice::v1 as service;
+use statemachine::tables::{List, VisibleKey};
 use statemachine::time::{duration, DAY, SECOND};
 
 use super::recoveries::recover_with_the_last_replica;
 use crate::faults::{self, Fault};
-use crate::load;
 use crate::operator::{bring_up, channel, eventually, seconds, within};
 use crate::site::{Site, API_PORT};
 use crate::workers::{client, NAMESPACE};
 use crate::world::require;
+use crate::{load, machines};
 
 const DELETED: &str = "deleted";
 
@@ -41,6 +43,17 @@ async fn register_with_a_workflow() -> String {
     let describe = service::DescribeNamespaceRequest { namespace: DELETED.into(), ..Default::default() };
     let described = within(20, client(2).describe_namespace(describe)).await.expect("the cluster works");
     described.namespace_info.unwrap_or_default().id
+}
+
+/// Stops a node for a moment, to look at its replica.
+async fn require_no_run_on(node: u64, namespace_id: &str) {
+    faults::inject([Fault::Terminated(node)]).await;
+    seconds(10).await;
+    let rows = StoppedNode::open(&machines::data_dir(node)).and_then(|node| node.rows(1)).expect("it is stopped");
+    let listed = VisibleKey::page(&rows, &[], usize::MAX).expect("no fault");
+    let is_left = listed.iter().any(|(key, _)| key.list == List::Workflows.id(namespace_id));
+    require(!listed.is_empty() && !is_left, "safety", || format!("a deleted namespace has kept its runs: {listed:?}"));
+    faults::heal();
 }
 
 async fn import_begins_empty(id: String) {
@@ -97,5 +110,7 @@ pub async fn survivor_has_missed_a_sweep() {
         let found = within(10, client(2).describe_workflow_execution(request)).await.map(drop);
         require(found.is_ok(), "safety", || format!("the old retention has deleted {id}: {found:?}"));
     }
+    require_no_run_on(3, &deleted_id).await;
+    site.start_all().await;
     import_begins_empty(deleted_id).await;
 }
