@@ -68,8 +68,11 @@ pub(crate) fn removal(
     let planned = plan(&plan_input);
     for (&shard, after) in &planned {
         let before = &plan_input.voters_now[&shard];
-        if !has_quorum(before, &voting) {
-            let voters = describe_voters(before, &voting);
+        // The placement may name successors that a shard without a quorum cannot elect.
+        let reported = status.shards.iter().find(|it| it.shard == shard && !it.voters.is_empty());
+        let reported = reported.map(|it| BTreeSet::from_iter(it.voters.iter().copied()));
+        if let Some(voters) = reported.iter().chain([before]).find(|voters| !has_quorum(voters, &voting)) {
+            let voters = describe_voters(voters, &voting);
             return Err(Objection::WhileDown(format!("{} has no quorum now: of its voters {voters}", name(shard))));
         }
         let up = if has_quorum(before, &up) { &staying & &up } else { staying.clone() };
@@ -217,7 +220,7 @@ fn list(nodes: &[u64]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use proto::everstep::admin::v1::BrokenLink;
+    use proto::everstep::admin::v1::{BrokenLink, ShardStatus};
     use statemachine::state::{Member, Placement};
 
     use super::*;
@@ -275,6 +278,16 @@ mod tests {
     }
 
     #[test]
+    fn successors_that_are_only_planned_make_no_quorum() {
+        let mut status = status(&[1, 2, 3]);
+        status.shards.push(ShardStatus { shard: 1, voters: vec![2, 4, 5], ..Default::default() });
+        assert_eq!(
+            removal(&rows(5), &status, 4, None),
+            Err(while_down("shard 1 has no quorum now: of its voters 2, 4 (down), 5 (down)"))
+        );
+    }
+
+    #[test]
     fn a_removal_leaves_no_quorum_that_needs_a_full_disk_or_the_removed_relay() {
         let may_go = |change: fn(&mut NodeStatus)| {
             let mut status = status(&[1, 2, 3]);
@@ -292,7 +305,7 @@ mod tests {
     fn a_removal_needs_room_although_the_only_spare_is_full() {
         let mut status = status(&[1, 2, 3, 4]);
         (status.nodes[3].disk_full, status.nodes[3].disk_free_bytes, status.nodes[3].disk_reserve_bytes) = (true, 1, 2);
-        status.shards.push(proto::everstep::admin::v1::ShardStatus { shard: 1, ..Default::default() });
+        status.shards.push(ShardStatus { shard: 1, ..Default::default() });
         let rows = Rows { replicas_on_voters: true, ..rows(4) };
         let refused = |by| removal(&rows, &status, 1, by).expect_err("two copies would be left").why();
         assert!(refused(None).starts_with("node 4 lacks"), "{}", refused(None));
