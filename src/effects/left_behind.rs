@@ -1,13 +1,14 @@
-//! Deletes the executions of namespaces that the system shard does not have. A data shard that has lost entries may have missed a
-//! namespace's deletion, and its timers and schedules would go on for ever. Runs on the data shard's leader.
+//! Deletes the executions of deleted namespaces. A data shard that has lost entries may have missed a deletion, and would go on
+//! with those timers, schedules and callbacks. So its leader deletes them before it does any other work.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use everstep_cluster::{Directory, Router, Target, SYSTEM_SHARD};
+use everstep_cluster::{Router, Target, SYSTEM_SHARD};
 use statemachine::state::migration::Stage;
 use statemachine::state::{Namespace, Sweep};
+use statemachine::system::sweep::lost_at;
 use statemachine::tables::{self, List, VisibleKey};
 use statemachine::{Fault, Kv};
 use tokio::time::{sleep, Instant};
@@ -16,54 +17,67 @@ use super::sweep::sweep_shard;
 
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// Interval between checks whether a resync has begun.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Returns whether the executions of a namespace may be left from a deletion, so that they must send nothing: the namespace is
-/// missing, or its import is not finished. That is also true for a moment if this node has yet to learn of either.
-pub(super) fn may_be_left_behind(directory: &Directory, namespace_id: &str) -> Result<bool, Fault> {
-    let Some(rows) = directory.local(SYSTEM_SHARD) else { return Ok(true) };
-    Ok(tables::namespace(&rows, namespace_id)?
-        .is_none_or(|row| row.migration.is_some_and(|it| it.stage() == Stage::Copying)))
-}
-
-pub(super) async fn delete_left_behind(shard: u32, router: Arc<Router>) {
-    let mut checked = 0;
+/// Returns once nothing is left, or if the rows cannot be read, which must not stop the shard's other work.
+pub(super) async fn delete_left_behind(shard: u32, router: &Arc<Router>) {
     loop {
-        let is_done = delete_after_loss(shard, &router, &mut checked).await.unwrap_or_else(|fault| {
-            tracing::error!(shard, %fault, "cannot read the namespaces");
-            false
-        });
-        sleep(if is_done { CHECK_INTERVAL } else { RETRY_DELAY }).await;
-    }
-}
-
-/// Returns whether nothing is left. `checked` is the time of the last loss that was dealt with.
-async fn delete_after_loss(shard: u32, router: &Arc<Router>, checked: &mut i64) -> Result<bool, Fault> {
-    let Some(rows) = router.directory.local(shard) else { return Ok(false) };
-    let lost_at = tables::shard_row(&rows)?.lost_at;
-    if lost_at == *checked {
-        return Ok(true);
-    }
-    let stored = namespaces_with_executions(&rows)?;
-    drop(rows);
-    // The system shard is read second, so it has every namespace of these executions that still exists.
-    let Ok(system) = router.read(Target::System, Instant::now() + READ_TIMEOUT).await else { return Ok(false) };
-    let mut missing = Vec::new();
-    for namespace in stored {
-        if tables::namespace(&system, &namespace.id)?.is_none() {
-            missing.push(namespace);
+        match try_deleting(shard, router).await {
+            Ok(true) => return,
+            Ok(false) => sleep(RETRY_DELAY).await,
+            Err(fault) => return tracing::error!(shard, %fault, "cannot read the namespaces"),
         }
     }
+}
+
+/// Repeats the deletion, because `cluster resync` reports a loss while the leader stays.
+pub(super) async fn watch_left_behind(shard: u32, router: Arc<Router>) {
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        delete_left_behind(shard, &router).await;
+    }
+}
+
+async fn try_deleting(shard: u32, router: &Arc<Router>) -> Result<bool, Fault> {
+    let Some(rows) = router.directory.local(shard).filter(|_| shard != SYSTEM_SHARD) else { return Ok(true) };
+    let system = router.directory.local(SYSTEM_SHARD);
+    if lost_at(&rows)? == 0 && system.as_ref().map_or(Ok(0), |system| lost_at(system))? == 0 {
+        return Ok(true);
+    }
+    let mut suspects = namespaces_with_executions(&rows)?;
+    drop(rows);
+    if let Some(system) = system {
+        suspects = deleted(&system, suspects)?;
+    }
+    if suspects.is_empty() {
+        return Ok(true);
+    }
+    // This read comes after that of the executions, so it has each of their namespaces that still exists.
+    let Ok(system) = router.read(Target::System, Instant::now() + READ_TIMEOUT).await else { return Ok(false) };
+    let namespaces = deleted(&system, suspects)?;
     drop(system);
-    for namespace in missing {
+    for namespace in namespaces {
         tracing::warn!(shard, namespace = namespace.id, "deleting the runs of a namespace that no longer exists");
         if !sweep_shard(router, &namespace, &Sweep { drop: true, ..Default::default() }, shard).await {
             return Ok(false);
         }
     }
-    *checked = lost_at;
     Ok(true)
+}
+
+/// Returns the namespaces that the system shard lacks, or whose id a later import has taken. Once that import is finished, clients
+/// may have written to the shard, so it keeps what it has.
+fn deleted(system: &dyn Kv, stored: Vec<Namespace>) -> Result<Vec<Namespace>, Fault> {
+    let mut deleted = Vec::new();
+    for namespace in stored {
+        let is_successor = |row: Namespace| {
+            row.import_epoch > namespace.import_epoch && row.migration.is_some_and(|it| it.stage() == Stage::Copying)
+        };
+        if tables::namespace(system, &namespace.id)?.is_none_or(is_successor) {
+            deleted.push(namespace);
+        }
+    }
+    Ok(deleted)
 }
 
 /// Returns the namespaces' ids with the import that the shard knows, so that a deletion spares the copies of a later one.
@@ -88,4 +102,31 @@ fn namespace_of(rows: &dyn Kv, key: &VisibleKey) -> Result<Option<String>, Fault
         List::Activities => tables::standalone(rows, key.run)?.map(|row| row.namespace_id),
         List::Operations => tables::operation_execution(rows, key.run)?.map(|row| row.namespace_id),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use statemachine::state::Migration;
+    use statemachine::{MemoryKv, Txn};
+
+    use super::*;
+
+    #[test]
+    fn runs_are_deleted_only_if_their_namespace_is_missing_or_a_later_import_is_copying() {
+        let stored =
+            Namespace { id: "11111111-1111-4111-8111-111111111111".into(), import_epoch: 1, ..Default::default() };
+        let is_deleted = |row: Option<(i64, Option<Stage>)>| {
+            let kv = MemoryKv::default();
+            let mut system = Txn::new(&kv);
+            if let Some((import_epoch, stage)) = row {
+                let migration = stage.map(|stage| Migration { stage: stage.into(), ..Default::default() });
+                tables::put_namespace(&mut system, &Namespace { import_epoch, migration, ..stored.clone() });
+            }
+            !deleted(&system, vec![stored.clone()]).expect("no fault").is_empty()
+        };
+        assert!(is_deleted(None) && is_deleted(Some((2, Some(Stage::Copying)))));
+        for kept in [(1, None), (1, Some(Stage::Copying)), (2, Some(Stage::Waking)), (2, None)] {
+            assert!(!is_deleted(Some(kept)), "{kept:?}");
+        }
+    }
 }

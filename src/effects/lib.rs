@@ -15,7 +15,7 @@
 //!                        RoutingChanged   ─► deployments ─► propose copies of the routing, and moves of ready tasks
 //!                        without effects:    queries     ─► wait for a run's next workflow task
 //!                                            postings    ─► propose index entries for runs older than the list index
-//!                                            left_behind ─► after a loss of entries, delete the runs of missing namespaces
+//!                                            left_behind ─► after a loss of entries, delete the runs of deleted namespaces
 //! ```
 //!
 //! An Effect is a hint and may be lost, so everything here is soft state. `recover` rebuilds that state from the tables

@@ -14,7 +14,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::deadlines::{keep_deadlines, Alarm};
 use super::deployments::{check_drainage, copy_routing, reroute_tasks};
-use super::left_behind::delete_left_behind;
+use super::left_behind::{delete_left_behind, watch_left_behind};
 use super::outbound::send_due;
 use super::outbox::deliver;
 use super::postings::make_postings;
@@ -190,6 +190,11 @@ impl LedShard {
         let directory = &context.router.directory;
         loop {
             directory.until_running().await;
+            tokio::select! {
+                biased;
+                () = delete_left_behind(self.shard, &context.router) => {}
+                () = directory.until_read_only() => continue,
+            }
             let stop = self.stop.child_token();
             self.start(&stop, &tasks, &context);
             tokio::select! {
@@ -246,7 +251,7 @@ impl LedShard {
             let (upload, flushed) = (context.archive.clone(), self.archive.clone());
             tasks.restart_until("archive", stop, move || upload(shard, flushed.clone()));
             let deleter = router.clone();
-            tasks.restart_until("runs left behind", stop, move || delete_left_behind(shard, deleter.clone()));
+            tasks.restart_until("runs left behind", stop, move || watch_left_behind(shard, deleter.clone()));
             tasks.restart_until("index of lists", stop, move || make_postings(shard, router.clone()));
         }
     }

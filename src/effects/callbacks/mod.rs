@@ -23,7 +23,6 @@ use statemachine::Fault;
 use tokio::time::Instant;
 
 use self::completion::Completion;
-use super::left_behind::may_be_left_behind;
 use super::nexus::complete;
 use super::outbound::{self, Permit, Permits, Sender};
 
@@ -114,9 +113,6 @@ impl Sender<{ Table::CallbackReady as u8 }> for CallbackSender {
     async fn send(&self, shard: u32, key: &CallbackKey, permit: Permit) -> Result<bool, Fault> {
         let read = self.router.directory.local(shard).map(|rows| Completion::read(&rows, key));
         let Some(completion) = read.transpose()?.flatten() else { return Ok(false) };
-        if may_be_left_behind(&self.router.directory, &completion.namespace_id)? {
-            return Ok(false);
-        }
         let delivered = match completion.url.starts_with(OWN_SCHEME) {
             _ if self.is_after_export(&completion)? => {
                 Err(call_error("the namespace has moved to another server", true))

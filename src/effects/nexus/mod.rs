@@ -39,7 +39,6 @@ use statemachine::{failure, op, Fault, Kv};
 use tokio::time::{sleep_until, Instant};
 
 use self::request::Due;
-use super::left_behind::may_be_left_behind;
 use super::outbound::{self, Permit, Permits, Sender};
 
 /// The endpoint through which workflows call the server itself.
@@ -210,7 +209,7 @@ impl Sender<{ Table::NexusReady as u8 }> for NexusSender {
                 return Ok(!is_stored || commit(op).await.unwrap_or(false));
             };
             let time_limit = due.time_left(now).map_or(timeout, |left| left.min(timeout));
-            if time_limit.is_zero() || may_be_left_behind(&self.router.directory, &due.of.namespace_id)? {
+            if time_limit.is_zero() {
                 return Ok(false);
             }
             due.request.scheduled_time = Some(timestamp(first_sent));
