@@ -1,19 +1,22 @@
 //! Deletes the executions of deleted namespaces. A data shard that has lost entries may have missed a deletion, and would go on
-//! with those timers, schedules and callbacks. So its leader deletes them before it does any other work.
+//! with those timers, schedules and callbacks. So its leader deletes them before it does any other work. If it is the system
+//! shard that has lost a deletion, the leader proposes that again.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use everstep_cluster::{Router, Target, SYSTEM_SHARD};
+use statemachine::op::{op, DeleteNamespace};
 use statemachine::state::migration::Stage;
 use statemachine::state::{Namespace, Sweep};
+use statemachine::system::namespace::is_deleted;
 use statemachine::system::sweep::lost_at;
 use statemachine::tables::{self, List, VisibleKey};
 use statemachine::{Fault, Kv};
 use tokio::time::{sleep, Instant};
 
-use super::sweep::sweep_shard;
+use super::sweep::{propose, sweep_shard};
 
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -44,18 +47,28 @@ async fn try_deleting(shard: u32, router: &Arc<Router>) -> Result<bool, Fault> {
     if lost_at(&rows)? == 0 && system.as_ref().map_or(Ok(0), |system| lost_at(system))? == 0 {
         return Ok(true);
     }
-    let mut suspects = namespaces_with_executions(&rows)?;
-    drop(rows);
+    let (mut stored, mut dropped) = (namespaces_with_executions(&rows)?, Vec::new());
     if let Some(system) = system {
-        suspects = deleted(&system, suspects)?;
+        stored = deleted(&system, stored)?;
+        dropped = dropped_here(&rows, tables::namespaces(&system, None, usize::MAX)?)?;
     }
-    if suspects.is_empty() {
+    drop(rows);
+    if stored.is_empty() && dropped.is_empty() {
         return Ok(true);
     }
-    // This read comes after that of the executions, so it has each of their namespaces that still exists.
+    // This read comes second, so it has every registration and deletion that the data shard knows of, unless they were lost.
     let Ok(system) = router.read(Target::System, Instant::now() + READ_TIMEOUT).await else { return Ok(false) };
-    let namespaces = deleted(&system, suspects)?;
+    let (namespaces, mut revived) = (deleted(&system, stored)?, Vec::new());
+    for before in dropped {
+        let row = tables::namespace(&system, &before.id)?;
+        revived.extend(row.filter(|row| row.import_epoch == before.import_epoch && !is_deleted(row)));
+    }
     drop(system);
+    for Namespace { id, .. } in revived {
+        tracing::warn!(shard, namespace = id, "repeating the deletion of a namespace, which the system shard has lost");
+        let delete = DeleteNamespace { namespace_id: id, ..Default::default() };
+        propose(router, Target::System, op::Kind::DeleteNamespace(delete)).await;
+    }
     for namespace in namespaces {
         tracing::warn!(shard, namespace = namespace.id, "deleting the runs of a namespace that no longer exists");
         if !sweep_shard(router, &namespace, &Sweep { drop: true, ..Default::default() }, shard).await {
@@ -78,6 +91,16 @@ fn deleted(system: &dyn Kv, stored: Vec<Namespace>) -> Result<Vec<Namespace>, Fa
         }
     }
     Ok(deleted)
+}
+
+/// Returns the namespaces that are not marked as deleted, although their deletion has reached the data shard.
+fn dropped_here(rows: &dyn Kv, namespaces: Vec<Namespace>) -> Result<Vec<Namespace>, Fault> {
+    let mut dropped = Vec::new();
+    for row in namespaces.into_iter().filter(|row| !is_deleted(row)) {
+        let here = tables::namespace_here(rows, &row.id)?;
+        dropped.extend((here.dropped && here.import_epoch == row.import_epoch).then_some(row));
+    }
+    Ok(dropped)
 }
 
 /// Returns the namespaces' ids with the import that the shard knows, so that a deletion spares the copies of a later one.
@@ -106,15 +129,28 @@ fn namespace_of(rows: &dyn Kv, key: &VisibleKey) -> Result<Option<String>, Fault
 
 #[cfg(test)]
 mod tests {
-    use statemachine::state::Migration;
+    use statemachine::state::{Migration, NamespaceHere};
     use statemachine::{MemoryKv, Txn};
 
     use super::*;
 
+    const ID: &str = "11111111-1111-4111-8111-111111111111";
+
+    #[test]
+    fn the_deletion_of_an_earlier_namespace_with_the_same_id_is_not_repeated() {
+        let is_repeated = |dropped, import_epoch| {
+            let kv = MemoryKv::default();
+            let mut rows = Txn::new(&kv);
+            tables::put_namespace_here(&mut rows, ID, &NamespaceHere { dropped, import_epoch, ..Default::default() });
+            let row = Namespace { id: ID.into(), import_epoch: 2, ..Default::default() };
+            !dropped_here(&rows, vec![row]).expect("no fault").is_empty()
+        };
+        assert_eq!([is_repeated(true, 2), is_repeated(true, 1), is_repeated(false, 2)], [true, false, false]);
+    }
+
     #[test]
     fn runs_are_deleted_only_if_their_namespace_is_missing_or_a_later_import_is_copying() {
-        let stored =
-            Namespace { id: "11111111-1111-4111-8111-111111111111".into(), import_epoch: 1, ..Default::default() };
+        let stored = Namespace { id: ID.into(), import_epoch: 1, ..Default::default() };
         let is_deleted = |row: Option<(i64, Option<Stage>)>| {
             let kv = MemoryKv::default();
             let mut system = Txn::new(&kv);

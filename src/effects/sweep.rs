@@ -150,7 +150,7 @@ fn wake(row: &Namespace, page: Wake) -> op::Kind {
     })
 }
 
-async fn propose(router: &Arc<Router>, target: Target<'_>, kind: op::Kind) -> Option<answer::Kind> {
+pub(super) async fn propose(router: &Arc<Router>, target: Target<'_>, kind: op::Kind) -> Option<answer::Kind> {
     let op = Op { kind: Some(kind) };
     match router.propose(target, op, Instant::now() + PROPOSE_TIMEOUT).await {
         Ok(committed) => {
