@@ -162,8 +162,11 @@ async fn change(frontend: &Frontend, call: Call<ChangeMigrationRequest>) -> Resu
     frontend.await_limits_of(name, call.until(CALL_TIMEOUT)).await;
     match done.answer {
         answer::Kind::Namespace(changed) if begins && changed.namespace.as_ref().is_some_and(is_clearing) => {
-            Err(Reject::new(code::UNAVAILABLE, "the runs of an earlier namespace with this id are being deleted")
-                .into())
+            Err(Reject::new(
+                code::UNAVAILABLE,
+                "after a loss of log entries, the shards are first checked for old runs with this namespace's id",
+            )
+            .into())
         }
         answer::Kind::Namespace(changed) => Ok(ChangeMigrationResponse { namespace: changed.namespace }),
         _ => Err(ApiError::Internal("unexpected answer to a change of a migration")),

@@ -8,6 +8,7 @@ use proto::temporal::server::api::adminservice::v1::versions::Item;
 use proto::temporal::server::api::adminservice::v1::{ImportWorkflowExecutionRequest, Versions};
 use proto::Message;
 use statemachine::migration::update_of;
+use statemachine::time::SECOND;
 
 use crate::server::{Failed, Server};
 use crate::to_everstep::parts::groups;
@@ -40,8 +41,8 @@ pub async fn export(
     cut: i64,
 ) -> anyhow::Result<Exported> {
     let exported = async {
-        if runs::describe(&migration.target, run).await?.is_some() {
-            return Ok(Exported::Skipped);
+        if let Some(copy) = runs::describe(&migration.target, run).await? {
+            return compare_closed(migration, run, &copy, cut).await;
         }
         let Some(described) = runs::describe(&migration.source, run).await? else { return Ok(Exported::Skipped) };
         if let Some(reason) = obstacle(migration, &described) {
@@ -75,6 +76,26 @@ pub async fn export(
         }
         exported => Ok(exported?),
     }
+}
+
+/// Refuses a run that `copy` has taken as closed, if the source has lost its end since, as in a restore or a recovery.
+async fn compare_closed(
+    migration: &Migration,
+    run: &WorkflowExecution,
+    copy: &runs::Described,
+    cut: i64,
+) -> Result<Exported, Failed> {
+    let closed = time_of(copy.info.close_time);
+    if copy.is_open() || closed >= cut - super::CLOCK_MARGIN {
+        return Ok(Exported::Skipped);
+    }
+    let goes_on = |own: runs::Described| own.is_open() || time_of(own.info.close_time) > closed + SECOND;
+    Ok(match runs::describe(&migration.source, run).await?.is_some_and(goes_on) {
+        true => {
+            Exported::Refused("its copy has an end that the source has lost: delete the workflow at the target".into())
+        }
+        false => Exported::Skipped,
+    })
 }
 
 /// Returns why an open run cannot go on at Temporal.

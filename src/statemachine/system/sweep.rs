@@ -51,9 +51,10 @@ pub fn lost_at(kv: &dyn Kv) -> Result<i64, Fault> {
     Ok(tables::shard_row(kv)?.lost_at.max(tables::cluster(kv)?.map_or(0, |cluster| cluster.recovered)))
 }
 
-/// Returns whether a shard that has lost entries at this time may have missed a sweep or a copy, which was not repeated since.
+/// Returns whether the namespace has had no resync since shards lost entries at this time. Even without sweeps it needs one, from
+/// which an export learns of the loss.
 pub fn needs_repeat(row: &Namespace, lost_at: i64) -> bool {
-    (row.sweeps > 0 || row.import_epoch != 0) && row.created.max(row.resynced) < lost_at
+    row.created.max(row.resynced) < lost_at
 }
 
 /// Begins the namespace's sweeps again in all shards. An open namespace stays open meanwhile.
