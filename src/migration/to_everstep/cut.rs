@@ -72,7 +72,7 @@ pub async fn finish(migration: &Arc<Migration>, concessions: Concessions) -> any
     }
     endpoints::copy(migration, &mut report).await?;
     await_waking(target).await?;
-    if was_finished && target.migration().await?.namespace.is_some_and(|row| row.resynced > row.import_cut) {
+    if was_finished && is_recovered_since_finish(target).await? {
         bail!("the import was finished before, but {target} may have lost some of it in a recovery: run `verify`");
     }
     report.count("seconds", started.elapsed().as_secs_f64().ceil() as i64);
@@ -84,6 +84,11 @@ pub async fn finish(migration: &Arc<Migration>, concessions: Concessions) -> any
     };
     let is_ok = report.problem_count == 0 || concessions.leave_refused;
     Ok(Report { ok: is_ok, ..report.conclude(outcome, format!("{done} What is named above has stayed behind.")) })
+}
+
+/// Returns whether the target's shards may have fallen back to older copies since the last pass.
+pub async fn is_recovered_since_finish(target: &Server) -> anyhow::Result<bool> {
+    Ok(target.migration().await?.namespace.is_some_and(|row| row.resynced > row.import_cut))
 }
 
 /// Makes the last pass and finishes the import. Returns its epoch, or `None` if something is refused.

@@ -25,7 +25,7 @@ use statemachine::state::migration::Stage;
 use statemachine::state::{self};
 use statemachine::time::MINUTE;
 
-pub(super) use self::cut::{finish, SEALING_TIME};
+pub(super) use self::cut::{finish, is_recovered_since_finish, SEALING_TIME};
 use self::parts::Trial;
 use self::run::{Copier, Outcome};
 use super::progress::Progress;

@@ -29,8 +29,10 @@ use super::server::Failed;
 use super::{callbacks, events, now, rfc3339, schedules, settings, time_of, to_temporal, Migration};
 use crate::references::References;
 use crate::settings::Names;
+use crate::to_everstep::is_recovered_since_finish;
 
 const DELETED: &str = "it has gone on at the target, but was deleted at the source";
+const RECOVERED: &str = "the target has had a recovery or a resync since the hand-over, so it may have older copies";
 const OWED_CALLBACK: &str = "only the source delivers its callback, which has not arrived yet";
 
 /// How far the migration has come.
@@ -63,7 +65,11 @@ pub async fn all(migration: &Arc<Migration>, allow_uncertain: bool) -> anyhow::R
     let mut pass = Pass { migration, phase, progress, open: HashSet::new(), met: Met::default() };
     report.count("equal_runs", 0);
     pass.compare(runs::listed(source, query).map_ok(|info| runs::execution(&info)), &mut report).await?;
-    if !source.is_everstep() {
+    let is_recovered = matches!(phase, Phase::Finished(_)) && is_recovered_since_finish(target).await?;
+    if is_recovered {
+        report.uncertain(Problem::new("namespace", &source.namespace, RECOVERED));
+    }
+    if !source.is_everstep() || is_recovered {
         pass.compare_unlisted(began, &mut report).await?;
     }
     if phase == Phase::Copying && target.count_runs("").await? > report.counted("equal_runs") {
@@ -81,7 +87,7 @@ pub async fn all(migration: &Arc<Migration>, allow_uncertain: bool) -> anyhow::R
         crate::standalone::report_unmoved(source, &mut report).await?;
     }
     namespace::check_owner(migration, phase, &mut report).await?;
-    namespace::compare(migration, phase, pass.met.names, &mut report).await?;
+    namespace::compare(migration, phase, is_recovered, pass.met.names, &mut report).await?;
     settings::report_denied(source, &mut report);
     let covered = crate::references::covered(source, &mut report);
     let rest = match phase {

@@ -37,7 +37,13 @@ pub async fn check_owner(migration: &Migration, phase: Phase, report: &mut Repor
 
 /// Compares search attributes, endpoints, schedules, worker deployments and the limits of task queues. After the hand-over they may
 /// have been changed at the target, so most only have to exist.
-pub async fn compare(migration: &Migration, phase: Phase, mut met: Names, report: &mut Report) -> anyhow::Result<()> {
+pub async fn compare(
+    migration: &Migration,
+    phase: Phase,
+    is_recovered: bool,
+    mut met: Names,
+    report: &mut Report,
+) -> anyhow::Result<()> {
     let (source, target) = (&migration.source, &migration.target);
     let present = settings::search_attributes(target).await?.unwrap_or_default();
     for (name, kind) in settings::search_attributes(source).await?.unwrap_or_default() {
@@ -53,7 +59,7 @@ pub async fn compare(migration: &Migration, phase: Phase, mut met: Names, report
         report.uncertain(Problem::new("namespace", &source.namespace, "the target has a shorter retention"));
     }
     endpoints::verify(migration, phase != Phase::Copying, report).await?;
-    compare_schedules(migration, phase, &mut met, report).await?;
+    compare_schedules(migration, phase, is_recovered, &mut met, report).await?;
     let must_be_equal = |original: &RoutingConfig| {
         phase == Phase::Copying || matches!(phase, Phase::Finished(cut) if last_change(original) > cut)
     };
@@ -106,6 +112,7 @@ fn last_change(routing: &RoutingConfig) -> i64 {
 async fn compare_schedules(
     migration: &Migration,
     phase: Phase,
+    is_recovered: bool,
     met: &mut Names,
     report: &mut Report,
 ) -> anyhow::Result<()> {
@@ -147,6 +154,9 @@ async fn compare_schedules(
                 &id,
                 "a user has paused it at the source, or resumed it at the target",
             )),
+            Some(copy) if is_recovered && essence(&copy) != essence(&original) => {
+                report.uncertain(Problem::new("schedule", &id, "it differs, by a later update or by the recovery"))
+            }
             Some(_) => report.count("schedules", 1),
         }
     }
