@@ -92,6 +92,13 @@ class Everstep(Server):
         arguments = [EVERSTEP, "concurrency", *shlex.split(line), "--address", self.address, "--json"]
         return json.loads(subprocess.check_output(arguments, timeout=PATIENCE))
 
+    def nodes(self):
+        return json.loads((self.folder / "db/dev.json").read_text())["nodes"]
+
+    def resync(self):
+        peer = self.nodes()[0]["peer"]
+        subprocess.run([EVERSTEP, "cluster", "resync", "--address", peer], timeout=PATIENCE, check=True)
+
     async def kill_leader(self):
         script = [sys.executable, ROOT / "scripts/everstep_cluster.py", "kill-leader", "--seconds", "30"]
         process = await asyncio.create_subprocess_exec(*script, "--db", self.folder / "db", "--everstep", EVERSTEP)

@@ -55,6 +55,25 @@ def test_a_restored_source_is_read_anew_although_its_history_is_as_long_as_the_c
         assert "Total: 2" in target.cli("""workflow count -n n --query 'ExecutionStatus = "Running"'""")
 
 
+def test_after_a_loss_of_entries_no_copy_is_trusted(tmp_path):
+    with Everstep(tmp_path / "source", "--namespace", "n") as source, Everstep(tmp_path / "target") as target:
+        commands = Commands(source, target, "n")
+        for name in ("deleted", "newest"):
+            source.cli(f"workflow start -n n --type Open --task-queue q --workflow-id {name}")
+            source.cli(f"workflow terminate -n n --workflow-id {name}")
+        asyncio.run(commands.run("export copy"))
+        # The source still has the newest event, so only a comparison of all copies finds the older one.
+        source.cli("workflow delete -n n --workflow-id deleted")
+        source.resync()
+        assert asyncio.run(commands.run("export finish"))["counts"]["runs_deleted_at_the_source"] == 1
+        asyncio.run(commands.run("export verify"))
+
+        target.resync()
+        (problem,) = asyncio.run(commands.run("export verify", code=1))["problems"]
+        assert "recovery or a resync" in problem["reason"]
+        assert "may have lost" in asyncio.run(commands.run("export finish", code=1))
+
+
 def test_a_run_that_is_reset_after_its_copy_hands_its_child_to_the_new_run(tmp_path):
     with Everstep(tmp_path / "source", "--namespace", "n") as source, Everstep(tmp_path / "target") as target:
         asyncio.run(reset_after_copy(source, target))

@@ -37,10 +37,6 @@ def everstep(line, code=0, **options):
     return done.stdout + done.stderr
 
 
-def nodes(cluster):
-    return json.loads((cluster.folder / "db/dev.json").read_text())["nodes"]
-
-
 def test_raised_limits_move_in_reach_every_node_and_survive_a_restore(tmp_path):
     manual = re.findall(r"^everstep (config .*)", (ROOT / "docs/settings.md").read_text(), re.MULTILINE)
     set_for_cluster, set_for_namespace, list_all, unset, import_file = manual
@@ -57,7 +53,7 @@ def test_raised_limits_move_in_reach_every_node_and_survive_a_restore(tmp_path):
         )
 
     async def move(temporal, cluster):
-        commands, peer = Commands(cluster, temporal, "orders"), f" --address {nodes(cluster)[0]['peer']}"
+        commands, peer = Commands(cluster, temporal, "orders"), f" --address {cluster.nodes()[0]['peer']}"
         await takes_large_payloads(temporal.address)
 
         async def is_listed():
@@ -70,7 +66,7 @@ def test_raised_limits_move_in_reach_every_node_and_survive_a_restore(tmp_path):
         assert [answer["result"] for answer in answers] == ["not needed", "applied", "not supported"]
         await commands.run("import finish")
         everstep(set_for_namespace + peer)
-        assert await asyncio.gather(*(takes_large_payloads(node["api"]) for node in nodes(cluster))) == [5, 5, 5]
+        assert await asyncio.gather(*(takes_large_payloads(node["api"]) for node in cluster.nodes())) == [5, 5, 5]
         everstep(set_for_cluster + peer)
         assert "falls to 2MiB for the cluster" in everstep(unset + peer, code=1)
         everstep(f"{unset}{peer} --yes")

@@ -7,7 +7,7 @@ pub(super) mod gate;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use everstep_cluster::{Consistency, Target};
+use everstep_cluster::{Consistency, Target, SYSTEM_SHARD};
 use everstep_reads::requests::{GetCopies, GetLastOutcome, GetStandalone};
 use proto::everstep::migration::v1::op::Kind;
 use proto::everstep::migration::v1::Op;
@@ -22,10 +22,9 @@ use proto::temporal::api::namespace::v1::NamespaceInfo;
 use statemachine::archive::settings::is_enabled;
 use statemachine::op::op::Kind as OpKind;
 use statemachine::op::{answer, NamespaceMetadata};
-use statemachine::reject::code;
 use statemachine::state::migration::Stage;
 use statemachine::state::{self};
-use statemachine::system::sweep::is_clearing;
+use statemachine::system::sweep;
 use statemachine::{migration, tables, Reject, Rule};
 use tonic::{Request, Response, Status};
 
@@ -133,7 +132,15 @@ async fn get(frontend: &Frontend, call: Call<GetMigrationRequest>) -> Result<Get
         message_bytes_max: config.frontend.message_bytes_max as u64,
         last_outcome,
         archive_uri: archive_uri(frontend).unwrap_or_default(),
+        lost_at: lost_at(frontend)?,
     })
+}
+
+/// Returns when a shard last lost entries. Before format 4 only the data shards record that, and every node has them all.
+fn lost_at(frontend: &Frontend) -> Result<i64, ApiError> {
+    let directory = &frontend.router.directory;
+    let replicas = directory.data_shards().into_iter().chain([SYSTEM_SHARD]).filter_map(|shard| directory.local(shard));
+    Ok(replicas.map(|rows| sweep::lost_at(&rows)).try_fold(0, |latest, time| time.map(|time| time.max(latest)))?)
 }
 
 /// Returns where an imported namespace can go on archiving.
@@ -144,7 +151,6 @@ fn archive_uri(frontend: &Frontend) -> Option<String> {
 async fn change(frontend: &Frontend, call: Call<ChangeMigrationRequest>) -> Result<ChangeMigrationResponse, ApiError> {
     let (name, mut op) = (&call.message.namespace, call.message.op.clone().unwrap_or_default());
     let found = find(frontend, &call, name).await?;
-    let begins = matches!(op.kind, Some(Kind::BeginImport(_)));
     step(Some(&op)).ok_or_else(|| Reject::invalid_argument("this is no change of a migration's stage"))?;
     op.namespace = Some(match (&mut op.kind, found) {
         (Some(Kind::BeginImport(begin)), _) => {
@@ -161,13 +167,6 @@ async fn change(frontend: &Frontend, call: Call<ChangeMigrationRequest>) -> Resu
     let done = frontend.propose_to_system(OpKind::Migration(op), call.until(CALL_TIMEOUT)).await?;
     frontend.await_limits_of(name, call.until(CALL_TIMEOUT)).await;
     match done.answer {
-        answer::Kind::Namespace(changed) if begins && changed.namespace.as_ref().is_some_and(is_clearing) => {
-            Err(Reject::new(
-                code::UNAVAILABLE,
-                "after a loss of log entries, the shards are first checked for old runs with this namespace's id",
-            )
-            .into())
-        }
         answer::Kind::Namespace(changed) => Ok(ChangeMigrationResponse { namespace: changed.namespace }),
         _ => Err(ApiError::Internal("unexpected answer to a change of a migration")),
     }

@@ -72,8 +72,8 @@ pub async fn finish(migration: &Arc<Migration>, concessions: Concessions) -> any
     }
     endpoints::copy(migration, &mut report).await?;
     await_waking(target).await?;
-    if was_finished && is_recovered_since_finish(target).await? {
-        bail!("the import was finished before, but {target} may have lost some of it in a recovery: run `verify`");
+    if is_recovered_since_finish(target).await? {
+        bail!("the import is finished, but {target} may have lost some of it in a recovery: run `verify`");
     }
     report.count("seconds", started.elapsed().as_secs_f64().ceil() as i64);
     let covered = crate::references::covered(source, &mut report);
@@ -88,7 +88,8 @@ pub async fn finish(migration: &Arc<Migration>, concessions: Concessions) -> any
 
 /// Returns whether the target's shards may have fallen back to older copies since the last pass.
 pub async fn is_recovered_since_finish(target: &Server) -> anyhow::Result<bool> {
-    Ok(target.migration().await?.namespace.is_some_and(|row| row.resynced > row.import_cut))
+    let answer = target.migration().await?;
+    Ok(answer.namespace.is_some_and(|row| answer.lost_at > row.import_cut))
 }
 
 /// Makes the last pass and finishes the import. Returns its epoch, or `None` if something is refused.
@@ -100,13 +101,11 @@ async fn hand_over(
 ) -> anyhow::Result<Option<i64>> {
     let (began, target) = (now(), &migration.target);
     require_movable(migration, standing).await?;
-    let namespace = begin(migration).await?;
-    let (epoch, copied_until) = (namespace.import_epoch, namespace.migration.unwrap_or_default().copied_until);
+    let epoch = begin(migration).await?.import_epoch;
     let own = claim(target, epoch, 0).await?;
     // Nothing can use a sealed source, but requests that were under way may end after `began`.
     let quiet_since = if migration.source.is_everstep() { now() + SEALING_TIME.as_nanos() as i64 } else { began };
-    let prepared =
-        prepare(&copier(migration, Some(epoch), Some(quiet_since)).await?, copied_until, concessions, report).await;
+    let prepared = prepare(&copier(migration, Some(epoch), Some(quiet_since)).await?, concessions, report).await;
     if !matches!(prepared, Ok(true)) {
         // The claim fails if another command has taken over, which then decides about the source. If it has reopened
         // the source already, it could not know what this command has closed since.
@@ -133,12 +132,7 @@ async fn hand_over(
 }
 
 /// Makes the copy complete. Returns false if something would stay behind that the operator has not given up.
-async fn prepare(
-    copier: &Arc<Copier>,
-    copied_until: i64,
-    concessions: Concessions,
-    report: &mut Report,
-) -> anyhow::Result<bool> {
+async fn prepare(copier: &Arc<Copier>, concessions: Concessions, report: &mut Report) -> anyhow::Result<bool> {
     let migration = &copier.migration;
     let (source, target) = (&migration.source, &migration.target);
     let mut watch = (!migration.source.is_everstep())
@@ -170,7 +164,7 @@ async fn prepare(
         }
         record_given_up(migration, &before_pause).await?;
     }
-    let mut found = last_pass(copier, copied_until, report).await?;
+    let mut found = last_pass(copier, report).await?;
     if let Some(watch) = &mut watch {
         let began = Instant::now();
         watch.require_none(&found.queues).await?;
@@ -179,7 +173,7 @@ async fn prepare(
         while watch.fence(&found.queues.activities).await? || is_stale {
             // The next pass reports them again.
             (report.problem_count, report.problems, is_stale) = Default::default();
-            found = last_pass(copier, copied_until, report).await?;
+            found = last_pass(copier, report).await?;
             watch.require_none(&found.queues).await?;
         }
         watch.require_no_overlap(&found.queues.activities)?;
@@ -207,9 +201,9 @@ async fn prepare(
     Ok(may_finish)
 }
 
-/// Reads everything that is open on either side, or has closed since `copied_until`.
-async fn last_pass(copier: &Arc<Copier>, copied_until: i64, report: &mut Report) -> anyhow::Result<Found> {
-    let migration = &copier.migration;
+/// Reads everything that is open on either side, or has closed since the last `copy`.
+async fn last_pass(copier: &Arc<Copier>, report: &mut Report) -> anyhow::Result<Found> {
+    let (migration, copied_until) = (&copier.migration, copier.copied_until);
     let (source, target) = (&migration.source, &migration.target);
     settings::copy_search_attributes(migration, &Names::default(), report).await?;
     let mut found = Found::default();

@@ -125,8 +125,9 @@ async fn copier(
     // Earlier versions do not tell it, and refuse a message that is too large when they get it.
     config.frontend.message_bytes_max =
         Some(answer.message_bytes_max as usize).filter(|max| *max > 0).unwrap_or(usize::MAX);
-    let followed_until =
-        answer.namespace.and_then(|row| row.migration).unwrap_or_default().copied_until + CLOSED_LAG_MAX;
+    let recorded = answer.namespace.and_then(|row| row.migration).unwrap_or_default().copied_until;
+    // A target that has lost entries may have lost any copy.
+    let copied_until = if recorded < answer.lost_at { 0 } else { recorded };
     let namespace = NamespaceMetadata {
         id: migration.namespace_id().into(),
         name: migration.source.namespace.clone(),
@@ -136,7 +137,7 @@ async fn copier(
         migration: migration.clone(),
         trial: Trial { namespace, limits },
         config,
-        followed_until,
+        copied_until,
         epoch,
         quiet_since,
     }))

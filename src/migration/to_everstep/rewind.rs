@@ -32,10 +32,8 @@ enum AtSource {
 }
 
 pub async fn remove_lost(copier: &Arc<Copier>, report: &mut Report) -> anyhow::Result<()> {
-    let (source, target) = (&copier.migration.source, &copier.migration.target);
-    let copied_until =
-        target.migration().await?.namespace.and_then(|row| row.migration).unwrap_or_default().copied_until;
-    if source.is_everstep() && source.migration().await?.namespace.is_some_and(|row| row.resynced > copied_until) {
+    let source = &copier.migration.source;
+    if source.is_everstep() && source.migration().await?.lost_at > copier.copied_until {
         return check_all(copier, report).await;
     }
     loop {

@@ -35,8 +35,8 @@ pub struct Copier {
     pub trial: Trial,
     /// The target's settings for the namespace.
     pub config: Config,
-    /// When the last complete `copy` began. The references of runs that closed later may not have been followed.
-    pub followed_until: i64,
+    /// The target has every run that closed before this time.
+    pub copied_until: i64,
     /// The import to write to. `None`: runs are only tried.
     pub epoch: Option<i64>,
     /// When `finish` began, from which time on the source must have no workers and clients.
@@ -99,6 +99,11 @@ impl From<Failed> for Stop {
 }
 
 impl Copier {
+    /// Returns when the last complete `copy` began. The references of runs that closed later may not have been followed.
+    fn followed_until(&self) -> i64 {
+        self.copied_until + super::CLOSED_LAG_MAX
+    }
+
     /// Reads a run, and sends the target what its copy `known` lacks. Without a run id, takes the latest run.
     pub async fn run(&self, run: &WorkflowExecution, known: Option<CopiedRun>) -> anyhow::Result<Outcome> {
         let (began, mut is_open) = (Instant::now(), true);
@@ -195,7 +200,7 @@ impl Copier {
             self.hold_against_limits(run, &[], &mut read)?;
             read.add_activity_queues(&known.activity_queues);
             read.is_unsettled |= known.awaits_replies;
-            if known.last_event_time >= self.followed_until && !migration.source.is_everstep() {
+            if known.last_event_time >= self.followed_until() && !migration.source.is_everstep() {
                 let _memory = migration.memory.reserve(run).await;
                 let history =
                     runs::history(&migration.target, &run.execution, known.history_length).await?.unwrap_or_default();
@@ -240,7 +245,7 @@ impl Copier {
 
     /// Returns the events whose references no complete `copy` has followed.
     fn unfollowed<'h>(&self, history: &'h [HistoryEvent], known: &CopiedRun) -> &'h [HistoryEvent] {
-        &history[events::length_at(history, self.followed_until).min(known.history_length as usize)..]
+        &history[events::length_at(history, self.followed_until()).min(known.history_length as usize)..]
     }
 
     fn hold_against_limits(&self, run: &Described, history: &[HistoryEvent], read: &mut Read) -> Result<(), Stop> {
@@ -256,7 +261,7 @@ impl Copier {
     pub fn is_final(&self, copy: &CopiedRun) -> bool {
         copy.digest != 0
             && !copy.is_open
-            && (copy.last_event_time < self.followed_until || self.migration.source.is_everstep())
+            && (copy.last_event_time < self.followed_until() || self.migration.source.is_everstep())
     }
 
     async fn send_parts(&self, run: &WorkflowExecution, events: &[HistoryEvent], state: &State) -> Result<(), Failed> {

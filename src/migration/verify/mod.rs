@@ -69,7 +69,7 @@ pub async fn all(migration: &Arc<Migration>, allow_uncertain: bool) -> anyhow::R
     if is_recovered {
         report.uncertain(Problem::new("namespace", &source.namespace, RECOVERED));
     }
-    if !source.is_everstep() || is_recovered {
+    if !source.is_everstep() || matches!(phase, Phase::Finished(_)) {
         pass.compare_unlisted(began, &mut report).await?;
     }
     if phase == Phase::Copying && target.count_runs("").await? > report.counted("equal_runs") {
