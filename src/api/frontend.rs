@@ -184,9 +184,9 @@ impl Frontend {
     /// Admits a request, unless the namespace is closed to it because of a migration.
     async fn enter<T: Message + Name>(&self, call: &Call<T>, namespace: Namespace) -> Result<Namespace, ApiError> {
         self.admit(call, &namespace)?;
-        match namespace.migration {
-            Some(_) => Box::pin(gate::pass(self, call, audit::method_of::<T>(), namespace)).await,
-            None => Ok(namespace),
+        match namespace.migration.is_some() || gate::is_being_imported(self, &namespace) {
+            true => Box::pin(gate::pass(self, call, audit::method_of::<T>(), namespace)).await,
+            false => Ok(namespace),
         }
     }
 

@@ -8,19 +8,18 @@ use std::time::Duration;
 
 use everstep_cluster::{Router, Target, SYSTEM_SHARD};
 use statemachine::op::{op, DeleteNamespace};
-use statemachine::state::migration::Stage;
 use statemachine::state::{Namespace, Sweep};
 use statemachine::system::namespace::is_deleted;
-use statemachine::system::sweep::lost_at;
+use statemachine::system::sweep::{is_imported, lost_at};
 use statemachine::tables::{self, List, VisibleKey};
-use statemachine::{Fault, Kv};
+use statemachine::{Fault, Kv, Rule};
 use tokio::time::{sleep, Instant};
 
-use super::sweep::{propose, sweep_shard};
+use super::sweep::{end_import, propose, sweep_shard};
 
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Returns once nothing is left, or if the rows cannot be read, which must not stop the shard's other work.
 pub(super) async fn delete_left_behind(shard: u32, router: &Arc<Router>) {
@@ -33,23 +32,33 @@ pub(super) async fn delete_left_behind(shard: u32, router: &Arc<Router>) {
     }
 }
 
-/// Repeats the deletion, because `cluster resync` reports a loss while the leader stays.
+/// Repeats the deletion after each further loss, which `cluster resync` reports while the leader stays.
 pub(super) async fn watch_left_behind(shard: u32, router: Arc<Router>) {
+    let mut checked = None;
     loop {
         sleep(CHECK_INTERVAL).await;
-        delete_left_behind(shard, &router).await;
+        let losses = losses(shard, &router).ok();
+        if losses != checked {
+            delete_left_behind(shard, &router).await;
+            checked = losses;
+        }
     }
+}
+
+/// Returns the times of the last loss that this shard and the system shard know of.
+fn losses(shard: u32, router: &Router) -> Result<[i64; 2], Fault> {
+    let of = |shard| router.directory.local(shard).map_or(Ok(0), |rows| lost_at(&rows));
+    Ok([of(shard)?, of(SYSTEM_SHARD)?])
 }
 
 async fn try_deleting(shard: u32, router: &Arc<Router>) -> Result<bool, Fault> {
     let Some(rows) = router.directory.local(shard).filter(|_| shard != SYSTEM_SHARD) else { return Ok(true) };
-    let system = router.directory.local(SYSTEM_SHARD);
-    if lost_at(&rows)? == 0 && system.as_ref().map_or(Ok(0), |system| lost_at(system))? == 0 {
+    if losses(shard, router)? == [0, 0] {
         return Ok(true);
     }
     let (mut stored, mut dropped) = (namespaces_with_executions(&rows)?, Vec::new());
-    if let Some(system) = system {
-        stored = deleted(&system, stored)?;
+    if let Some(system) = router.directory.local(SYSTEM_SHARD) {
+        stored = deleted(&system, stored)?.into_iter().map(|(namespace, _)| namespace).collect();
         dropped = dropped_here(&rows, tables::namespaces(&system, None, usize::MAX)?)?;
     }
     drop(rows);
@@ -69,25 +78,29 @@ async fn try_deleting(shard: u32, router: &Arc<Router>) -> Result<bool, Fault> {
         let delete = DeleteNamespace { namespace_id: id, ..Default::default() };
         propose(router, Target::System, op::Kind::DeleteNamespace(delete)).await;
     }
-    for namespace in namespaces {
+    for (namespace, successor) in namespaces {
         tracing::warn!(shard, namespace = namespace.id, "deleting the runs of a namespace that no longer exists");
-        if !sweep_shard(router, &namespace, &Sweep { drop: true, ..Default::default() }, shard).await {
+        let is_done = match successor.filter(is_imported) {
+            // The shard may have executions of the successor too.
+            Some(row) => {
+                !router.directory.format().has(Rule::SweepsRepeated) || end_import(router, &row, &[shard]).await
+            }
+            None => sweep_shard(router, &namespace, &Sweep { drop: true, ..Default::default() }, shard).await,
+        };
+        if !is_done {
             return Ok(false);
         }
     }
     Ok(true)
 }
 
-/// Returns the namespaces that the system shard lacks, or whose id a later import has taken. Once that import is finished, clients
-/// may have written to the shard, so it keeps what it has.
-fn deleted(system: &dyn Kv, stored: Vec<Namespace>) -> Result<Vec<Namespace>, Fault> {
+/// Returns the namespaces that the system shard lacks, and those whose id a later import has taken, with that successor.
+fn deleted(system: &dyn Kv, stored: Vec<Namespace>) -> Result<Vec<(Namespace, Option<Namespace>)>, Fault> {
     let mut deleted = Vec::new();
     for namespace in stored {
-        let is_successor = |row: Namespace| {
-            row.import_epoch > namespace.import_epoch && row.migration.is_some_and(|it| it.stage() == Stage::Copying)
-        };
-        if tables::namespace(system, &namespace.id)?.is_none_or(is_successor) {
-            deleted.push(namespace);
+        let row = tables::namespace(system, &namespace.id)?;
+        if row.as_ref().is_none_or(|row| row.import_epoch > namespace.import_epoch) {
+            deleted.push((namespace, row));
         }
     }
     Ok(deleted)
@@ -129,7 +142,7 @@ fn namespace_of(rows: &dyn Kv, key: &VisibleKey) -> Result<Option<String>, Fault
 
 #[cfg(test)]
 mod tests {
-    use statemachine::state::{Migration, NamespaceHere};
+    use statemachine::state::NamespaceHere;
     use statemachine::{MemoryKv, Txn};
 
     use super::*;
@@ -149,20 +162,16 @@ mod tests {
     }
 
     #[test]
-    fn runs_are_deleted_only_if_their_namespace_is_missing_or_a_later_import_is_copying() {
+    fn runs_are_deleted_only_if_their_namespace_is_missing_or_has_a_later_import() {
         let stored = Namespace { id: ID.into(), import_epoch: 1, ..Default::default() };
-        let is_deleted = |row: Option<(i64, Option<Stage>)>| {
+        let is_deleted = |epoch: Option<i64>| {
             let kv = MemoryKv::default();
             let mut system = Txn::new(&kv);
-            if let Some((import_epoch, stage)) = row {
-                let migration = stage.map(|stage| Migration { stage: stage.into(), ..Default::default() });
-                tables::put_namespace(&mut system, &Namespace { import_epoch, migration, ..stored.clone() });
+            if let Some(import_epoch) = epoch {
+                tables::put_namespace(&mut system, &Namespace { import_epoch, ..stored.clone() });
             }
             !deleted(&system, vec![stored.clone()]).expect("no fault").is_empty()
         };
-        assert!(is_deleted(None) && is_deleted(Some((2, Some(Stage::Copying)))));
-        for kept in [(1, None), (1, Some(Stage::Copying)), (2, Some(Stage::Waking)), (2, None)] {
-            assert!(!is_deleted(Some(kept)), "{kept:?}");
-        }
+        assert_eq!([None, Some(2), Some(1), Some(0)].map(is_deleted), [true, true, false, false]);
     }
 }

@@ -11,8 +11,8 @@ use proto::everstep::migration::v1::{self as migration, Wake};
 use statemachine::archive::settings::for_shards;
 use statemachine::op::{answer, op, ChangeRetention, DropNamespace, EndSweep, NamespaceMetadata, Op, Resync};
 use statemachine::state::{Namespace, Sweep};
-use statemachine::system::sweep::{dropped_epoch, lost_at, needs_repeat, shards_left};
-use statemachine::{tables, Rule};
+use statemachine::system::sweep::{is_imported, needs_repeat, shards_left};
+use statemachine::tables;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout, Instant};
 
@@ -40,7 +40,7 @@ pub(super) async fn sweep(router: Arc<Router>, changed: Arc<Notify>) {
                 let mut wait = CHECK_INTERVAL;
                 for (row, is_to_repeat) in rows {
                     if is_to_repeat {
-                        propose(&router, Target::System, op::Kind::Resync(Resync { namespace_id: row.id })).await;
+                        repeat(&router, &row).await;
                         wait = RETRY_DELAY;
                     } else if !sweep_namespace(&router, &row).await {
                         wait = RETRY_DELAY;
@@ -61,15 +61,14 @@ pub(super) async fn sweep(router: Arc<Router>, changed: Arc<Notify>) {
 /// Returns the namespaces with an unfinished sweep, and with `true` those whose sweeps must be repeated first.
 fn pending(router: &Router) -> Result<Vec<(Namespace, bool)>, statemachine::Fault> {
     let Some(rows) = router.directory.local(SYSTEM_SHARD) else { return Ok(Vec::new()) };
-    let lost_at = lost_at(&rows)?;
-    let can_repeat = router.directory.format().has(Rule::SweepsRepeated);
+    let lost_at = router.directory.lost_at();
     let (mut found, mut after) = (Vec::new(), None::<String>);
     loop {
         let page = tables::namespaces(&rows, after.as_deref(), NAMESPACES_PAGE)?;
         after = page.last().and_then(|row| row.info.as_ref()).map(|info| info.name.clone());
         let last = page.len() < NAMESPACES_PAGE;
         for row in page {
-            let is_to_repeat = can_repeat && needs_repeat(&row, lost_at);
+            let is_to_repeat = needs_repeat(&row, lost_at);
             found.extend((is_to_repeat || row.sweep.is_some()).then_some((row, is_to_repeat)));
         }
         if last {
@@ -78,17 +77,34 @@ fn pending(router: &Router) -> Result<Vec<(Namespace, bool)>, statemachine::Faul
     }
 }
 
+/// Has a namespace's sweeps begun again. That opens an imported namespace, so all shards must know of its import first.
+async fn repeat(router: &Arc<Router>, row: &Namespace) {
+    if !is_imported(row) || end_import(router, row, &router.directory.data_shards()).await {
+        propose(router, Target::System, op::Kind::Resync(Resync { namespace_id: row.id.clone() })).await;
+    }
+}
+
+/// Tells shards that the namespace's import is finished. Returns whether they all know it, and have no older executions.
+pub(super) async fn end_import(router: &Arc<Router>, row: &Namespace, shards: &[u32]) -> bool {
+    for &shard in shards {
+        if propose_pages(router, shard, |from| wake(row, Wake { from, ..Default::default() })).await.is_none() {
+            return false;
+        }
+    }
+    true
+}
+
 /// Sweeps all shards. Returns whether the sweep is complete.
 async fn sweep_namespace(router: &Arc<Router>, row: &Namespace) -> bool {
     let Some(sweep) = &row.sweep else { return true };
     let Some(left) = router.directory.cluster().map(|cluster| shards_left(&cluster, sweep)) else { return false };
-    let first = match sweep.wake {
-        // Runs that wake send messages to other shards, which refuse them until they know that the import is finished.
-        Some(_) => Some(wake(row, Wake::default())),
-        // Retention goes on in the shards whose turn comes later, and must spare the runs that are not archived.
-        None => for_shards(row).and_then(|op| op.kind),
-    };
-    for (&shard, kind) in left.iter().zip(first.iter().cycle()) {
+    // Runs that wake send messages to other shards, which refuse them until they know that the import is finished.
+    if sweep.wake.is_some() && !end_import(router, row, &left).await {
+        return false;
+    }
+    // Retention goes on in the shards whose turn comes later, and must spare the runs that are not archived.
+    let archival = for_shards(row).and_then(|op| op.kind).filter(|_| sweep.wake.is_none());
+    for (&shard, kind) in left.iter().zip(archival.iter().cycle()) {
         if propose(router, Target::Shard(shard), kind.clone()).await.is_none() {
             return false;
         }
@@ -112,31 +128,32 @@ async fn sweep_namespace(router: &Arc<Router>, row: &Namespace) -> bool {
 
 /// Applies the namespace change to one shard, page by page. Returns whether the shard is done.
 pub(super) async fn sweep_shard(router: &Arc<Router>, row: &Namespace, sweep: &Sweep, shard: u32) -> bool {
-    let mut from = Bytes::new();
-    let mut changed = 0u64;
-    loop {
+    let page = |from| {
         let namespace_id = row.id.clone();
-        let kind = if sweep.drop {
-            op::Kind::DropNamespace(DropNamespace { namespace_id, max: DROP_PAGE, import_epoch: dropped_epoch(row) })
+        if sweep.drop {
+            op::Kind::DropNamespace(DropNamespace { namespace_id, max: DROP_PAGE, import_epoch: row.import_epoch })
         } else if let Some(closed_since) = sweep.wake {
             wake(row, Wake { from, max: WAKE_PAGE, closed_since })
         } else {
             let (retention, max) = (sweep.retention, RETENTION_PAGE);
             op::Kind::ChangeRetention(ChangeRetention { namespace_id, retention, from, max })
-        };
-        let Some(answer::Kind::Sweep(page)) = propose(router, Target::Shard(shard), kind).await else { return false };
-        changed += u64::from(page.changed);
-        if page.next.is_empty() {
-            tracing::info!(
-                namespace = row.id,
-                shard,
-                changed,
-                drop = sweep.drop,
-                "namespace change applied to its runs"
-            );
-            return true;
         }
-        from = page.next;
+    };
+    let Some(changed) = propose_pages(router, shard, page).await else { return false };
+    tracing::info!(namespace = row.id, shard, changed, drop = sweep.drop, "namespace change applied to its runs");
+    true
+}
+
+/// Proposes the op for each cursor. Returns the number of changed executions, or `None` if a page has failed.
+async fn propose_pages(router: &Arc<Router>, shard: u32, page: impl Fn(Bytes) -> op::Kind) -> Option<u64> {
+    let (mut from, mut changed) = (Bytes::new(), 0);
+    loop {
+        let answer::Kind::Sweep(swept) = propose(router, Target::Shard(shard), page(from)).await? else { return None };
+        changed += u64::from(swept.changed);
+        if swept.next.is_empty() {
+            return Some(changed);
+        }
+        from = swept.next;
         sleep(PAGE_DELAY).await;
     }
 }

@@ -272,7 +272,7 @@ fn decide(ctx: &mut Context<'_, '_>, kind: &Kind) -> Decided<answer::Kind> {
         Kind::AckOutbox(op) => Ok(outbox::ack(ctx, op)),
         Kind::Release(op) => quarantine::release::decide(ctx, op),
         Kind::Resync(op) if !op.namespace_id.is_empty() => system::sweep::repeat(ctx, &op.namespace_id),
-        Kind::Resync(_) => Ok(resync::begin(ctx)),
+        Kind::Resync(_) => resync::decide(ctx),
         Kind::TimeZones(op) => time_zones::decide(ctx, op),
         Kind::Deployment(op) => deployment::decide(ctx, op),
         Kind::Nexus(op) => nexus::decide(ctx, op),

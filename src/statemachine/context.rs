@@ -31,6 +31,8 @@ pub struct Context<'a, 'b> {
     pub(crate) any_quarantined: Option<bool>,
     /// A namespace that this entry has found to have no worker deployments.
     pub(crate) unversioned_namespace: std::cell::OnceCell<String>,
+    /// The namespace whose runs this entry is deleting, and to which it sends no messages.
+    pub(crate) dropped_namespace: Option<String>,
     /// See [`Context::defer`].
     pub(crate) deferred_fault: Option<Fault>,
     ids: Ids,
@@ -64,6 +66,7 @@ impl<'a, 'b> Context<'a, 'b> {
             repeat: false,
             any_quarantined: None,
             unversioned_namespace: Default::default(),
+            dropped_namespace: None,
             deferred_fault: None,
             ids: Ids::new(seed),
         }

@@ -262,6 +262,7 @@ rules! {
     /// A patch counts as a schedule's last event, so that it never deletes a schedule that has no further actions.
     PatchKeepsSchedule since V4;
     /// A resync can repeat a namespace's sweeps, which a shard that has lost entries may have missed. Retention waits for them.
+    /// No execution or message of a deleted namespace reaches a later import with its id.
     SweepsRepeated since V4;
 }
 

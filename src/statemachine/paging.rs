@@ -1,7 +1,7 @@
 //! Loops that stop when the entry's budget is low, so that a later entry can continue them.
 
 use crate::reject::{Decided, Stop};
-use crate::tables::{prefix_end, ListId, VisibleKey};
+use crate::tables::{prefix_end, List, ListId, VisibleKey};
 use crate::{Context, Fault, Kv};
 
 /// A page ends after this many rows, or once its values reach this many bytes.
@@ -86,6 +86,15 @@ pub fn list_keys(
         bad.is_none() && !is_cut
     })?;
     bad.map_or(Ok(is_cut), Err)
+}
+
+/// Returns those of a namespace's lists that a sweep has yet to finish, the first with the cursor `from`. A cursor that is no
+/// key stands for the beginning.
+pub fn lists_from<'c>(lists: &[List], namespace_id: &str, from: &'c [u8]) -> Vec<(ListId, Option<&'c [u8]>)> {
+    let ids: Vec<_> = lists.iter().map(|list| list.id(namespace_id)).collect();
+    let current = VisibleKey::decode(from).ok().and_then(|last| ids.iter().position(|id| *id == last.list));
+    let mut after = current.map(|_| from);
+    ids.into_iter().skip(current.unwrap_or_default()).map(|id| (id, after.take())).collect()
 }
 
 /// Returns the cursor for a sweep's next page, after the first `handled` of `keys` were processed. An empty cursor

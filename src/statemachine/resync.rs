@@ -14,11 +14,20 @@ use crate::state::{Child, External};
 use crate::tables::{self, DeadlineKey, DeadlineKind, List, RunKey, Table, VisibleKey};
 use crate::workflow::reset::messages::{repeat_external, repeat_start};
 use crate::workflow::Run;
-use crate::{child, outbox, Context};
+use crate::{child, outbox, Context, Effect, Rule};
 
 /// Maximum number of visibility rows that one entry scans. The deadlines that it sets for those rows, and all other due
 /// deadlines, fire before the next page is scanned.
 const PAGE_MAX: usize = 256;
+
+/// In the system shard, a resync makes the leader repeat the sweeps of namespaces.
+pub fn decide(ctx: &mut Context<'_, '_>) -> Decided<answer::Kind> {
+    if ctx.has(Rule::SweepsRepeated) && tables::cluster(ctx.txn)?.is_some() {
+        ctx.txn.effect(Effect::ClusterChanged);
+        ctx.txn.effect(Effect::NamespaceChanged { id: String::new(), name: String::new() });
+    }
+    Ok(begin(ctx))
+}
 
 /// Starts the scan for open runs and schedules. A scan that is in progress starts over.
 pub fn begin(ctx: &mut Context<'_, '_>) -> answer::Kind {

@@ -1,12 +1,14 @@
 //! Closes a namespace to workers and to clients' writes while it is imported or exported. Reads pass.
 //!
 //! During an import, requests wait for its end. So the workers and clients that have been pointed here go on at once
-//! when the namespace opens, instead of after their own backoff.
+//! when the namespace opens, instead of after their own backoff. They also wait while a recovered shard may have the
+//! runs from before an export, because it deletes those with whatever was written to them.
 
 use std::time::Duration;
 
 use everstep_base::client::MIGRATION_CLIENT;
 use statemachine::state::migration::Stage;
+use statemachine::system::sweep::may_have_older_runs;
 use statemachine::Reject;
 use tokio::time::{sleep, Instant};
 
@@ -43,8 +45,7 @@ pub async fn pass<T>(
     {
         return Ok(namespace);
     }
-    if POLLS.contains(&method) && namespace.migration.is_some_and(|migration| migration.stage() != Stage::HistoryFiles)
-    {
+    if POLLS.contains(&method) && namespace.migration.is_none_or(|migration| migration.stage() != Stage::HistoryFiles) {
         return Ok(namespace);
     }
     let namespace = await_import(frontend, call, namespace).await?;
@@ -68,7 +69,7 @@ pub async fn await_import<T>(
     mut namespace: Namespace,
 ) -> Result<Namespace, ApiError> {
     let until = call.until(WAIT_MAX);
-    while namespace.migration.is_some_and(|migration| matches!(migration.stage(), Stage::Copying | Stage::Waking)) {
+    while is_being_imported(frontend, &namespace) {
         let name = name_of(&namespace);
         if Instant::now() + TIME_BUFFER >= until {
             return Err(ApiError::Unavailable(format!("the namespace {name:?} is being imported")));
@@ -77,6 +78,12 @@ pub async fn await_import<T>(
         namespace = frontend.namespaces.by_name(name).await.map_err(|error| namespace_error(error, name))?;
     }
     Ok(namespace)
+}
+
+/// Returns whether an import is unfinished, or a recovered shard may have yet to learn of it.
+pub fn is_being_imported(frontend: &Frontend, namespace: &Namespace) -> bool {
+    namespace.migration.is_some_and(|migration| matches!(migration.stage(), Stage::Copying | Stage::Waking))
+        || namespace.import_epoch != 0 && may_have_older_runs(namespace, frontend.router.directory.lost_at())
 }
 
 /// Holds a poll while its namespace is closed. Returns whether the namespace is open.

@@ -13,9 +13,8 @@ use proto::everstep::time_zones::v1::Op as TimeZoneDatabase;
 use statemachine::op::op::Kind;
 use statemachine::op::{answer, Resync, SealShard};
 use statemachine::quarantine::describe;
-use statemachine::system::sweep::needs_repeat;
 use statemachine::time_zones::database;
-use statemachine::{tables, Rule};
+use statemachine::Rule;
 use tokio::time::Instant;
 use tonic::{Code, Request, Response, Status};
 
@@ -252,13 +251,8 @@ impl AdminService {
         for shard in self.server.directory.data_shards() {
             self.commit_in(shard, Kind::Resync(Resync::default())).await?;
         }
-        let directory = &self.server.directory;
-        if let Some(rows) = directory.local(SYSTEM_SHARD).filter(|_| directory.format().has(Rule::SweepsRepeated)) {
-            let all = tables::namespaces(&rows, None, usize::MAX);
-            let all = all.map_err(|fault| Status::internal(fault.to_string()))?;
-            for row in all.into_iter().filter(|row| needs_repeat(row, i64::MAX)) {
-                self.commit(Kind::Resync(Resync { namespace_id: row.id })).await?;
-            }
+        if self.server.directory.format().has(Rule::SweepsRepeated) {
+            self.commit(Kind::Resync(Resync::default())).await?;
         }
         Ok(admin::ChangeResponse::default())
     }

@@ -54,6 +54,7 @@ struct ClusterMap {
     rows: Arc<Rows>,
     access: Access,
     read_only: Option<ReadOnly>,
+    lost_at: i64,
 }
 
 impl ClusterMap {
@@ -153,6 +154,16 @@ impl Directory {
     /// Returns which ops the system shard accepts. The data shards follow it.
     pub fn access(&self) -> Access {
         self.map().access
+    }
+
+    /// Returns the time of the last loss of log entries after which sweeps are repeated, or 0.
+    pub fn lost_at(&self) -> i64 {
+        let map = self.map();
+        if map.format().has(Rule::SweepsRepeated) {
+            map.lost_at
+        } else {
+            0
+        }
     }
 
     /// Returns the UUID that tells this cluster from all others, once this node knows it.
@@ -314,11 +325,13 @@ impl Directory {
 fn read_map(rows: &dyn Kv, version: u64) -> Option<ClusterMap> {
     let read = || -> Result<ClusterMap, statemachine::Fault> {
         let cluster = tables::cluster(rows)?.map(Arc::new);
+        let lost_at = statemachine::system::sweep::lost_at(rows)?;
         let (access, rows) = (tables::shard_row(rows)?.access, Arc::new(Rows::read(rows)?));
         Ok(ClusterMap {
             version,
             read_only: cluster.as_ref().and_then(|cluster| ReadOnly::of(cluster, &rows, access)),
             access,
+            lost_at,
             cluster,
             slots: SlotMap::from_ranges(&rows.ranges),
             rows,

@@ -28,10 +28,10 @@ pub use self::run::{copied, signal_request_ids, update_of};
 use crate::limits::Limits;
 use crate::op::{answer, Done, Proposal, TimeAndSeed};
 use crate::op_metadata::Purpose;
-use crate::reject::{Decided, Stop};
+use crate::reject::{code, Decided, Stop};
 use crate::state::NamespaceHere;
 use crate::system::calls::once;
-use crate::{checked, schedule, tables, Context, Format, MemoryKv, Reject, Txn};
+use crate::{checked, schedule, tables, Context, Format, MemoryKv, Reject, Rule, Txn};
 
 /// Parents that closed this shortly before the last pass apply their close policies again, because the source may not have.
 pub const MESSAGE_TIME: i64 = 15 * crate::time::SECOND;
@@ -72,6 +72,12 @@ pub fn purpose(op: &Op) -> Purpose {
     }
 }
 
+/// Returns whether the op is the first of its import in this shard, and must mind the executions of an earlier namespace with
+/// the same id. They would have the ids of the copies, and do their work again.
+fn is_first(ctx: &Context<'_, '_>, op: checked::Migration<'_>) -> Decided<bool> {
+    Ok(ctx.has(Rule::SweepsRepeated) && op.epoch > tables::namespace_here(ctx.txn, &op.namespace.id)?.import_epoch)
+}
+
 /// Returns the shard's row for the op's import. The first op of a new import replaces what an earlier namespace with the
 /// same id has left. Returns `None` if the import was undone or its namespace deleted.
 fn enter(ctx: &mut Context<'_, '_>, op: checked::Migration<'_>) -> Decided<Option<NamespaceHere>> {
@@ -84,8 +90,12 @@ fn enter(ctx: &mut Context<'_, '_>, op: checked::Migration<'_>) -> Decided<Optio
     Ok((op.epoch != 0 && op.epoch == here.import_epoch && !here.dropped).then_some(here))
 }
 
-/// Refuses a copy that arrives after its import has ended.
+/// Refuses a copy that arrives after its import has ended, or before the shard's leader has deleted older executions.
 fn admit_copy(ctx: &mut Context<'_, '_>, op: checked::Migration<'_>) -> Decided<()> {
+    if is_first(ctx, op)? && crate::namespace::has_older(ctx, &op.namespace.id, op.epoch)? {
+        let text = "a shard has missed the deletion of an earlier namespace with this id; if that lasts, run `everstep cluster resync`";
+        return Err(Reject::new(code::UNAVAILABLE, text).into());
+    }
     match enter(ctx, op)? {
         Some(here) if !here.import_finished => Ok(()),
         _ => Err(not_importing(&op.namespace.name).into()),

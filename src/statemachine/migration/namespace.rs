@@ -11,7 +11,7 @@ use crate::state::migration::Stage;
 use crate::state::{Migration, Namespace, Sweep};
 use crate::system::{namespace, sweep};
 use crate::time::{duration, DAY};
-use crate::{archive, checked, tables, Context, Reject, Rule};
+use crate::{archive, checked, tables, Context, Reject};
 
 fn stage(row: &Namespace) -> Option<Stage> {
     row.migration.map(|migration| migration.stage())
@@ -86,11 +86,7 @@ fn new(ctx: &mut Context<'_, '_>, sent: &NamespaceInfo, stage: Stage) -> Decided
     }
     crate::settings::adopt(ctx, &sent.name, &id)?;
     let migration = Some(Migration { stage: stage as i32, ..Default::default() });
-    let mut row = Namespace { id, created: ctx.now, import_epoch: ctx.now, migration, ..Default::default() };
-    if stage == Stage::Copying && ctx.has(Rule::SweepsRepeated) && sweep::lost_at(ctx.txn)? != 0 {
-        sweep::begin_clearing(ctx, &mut row)?;
-    }
-    Ok(row)
+    Ok(Namespace { id, created: ctx.now, import_epoch: ctx.now, migration, ..Default::default() })
 }
 
 pub(super) fn record_copy(

@@ -14,7 +14,7 @@ use super::standalone;
 use crate::limits::Limits;
 use crate::op::{self, answer, DropNamespace};
 use crate::tables::{self, DeadlineKey, DeadlineKind, List, ReadyKey, RunKey, Table, VisibleKey};
-use crate::testing::harness::apply_to;
+use crate::testing::harness::{apply_to, START};
 use crate::testing::{fold, script, Harness};
 use crate::time::{timestamp, timestamp_if_set};
 use crate::{state, Format, MemoryKv};
@@ -230,7 +230,7 @@ fn a_copy_cannot_be_changed_until_it_is_woken_and_not_replaced_afterwards() {
 
 #[test]
 fn an_import_that_was_undone_leaves_nothing_and_cannot_disturb_the_next() {
-    let (mut target, put) = after("start\npoll-workflow\ncomplete start-child=c\ndeliver");
+    let (mut target, put) = after(WITH_CHILD);
     target.propose(Kind::PutRun(put.clone())).expect("a copy");
     let undo = op::op::Kind::DropNamespace(DropNamespace {
         namespace_id: target.harness.namespace.id.clone(),
@@ -245,6 +245,45 @@ fn an_import_that_was_undone_leaves_nothing_and_cannot_disturb_the_next() {
     target.propose(Kind::PutRun(put)).expect("a new import");
     target.apply(undo).expect("a late page");
     assert_eq!(runs(&target.harness.kv).len(), 1);
+}
+
+/// Returns a shard that has missed the deletion of what a script has made before its first tick, and the copy of the workflow `w`.
+fn with_older_runs(lines: &str) -> (Target, PutRun) {
+    let mut last = None;
+    script::run_in(Harness::default(), lines, |source| {
+        last = source.run("w").map(|run| {
+            let mut target = Target::new(source);
+            (target.harness.kv, target.epoch) = (source.kv.clone(), START + 1);
+            (target, put(&source.kv, &run.row))
+        })
+    });
+    last.expect("the script starts the workflow")
+}
+
+const WITH_CHILD: &str = "start\npoll-workflow\ncomplete start-child=c\ndeliver";
+
+#[test]
+fn copies_wait_for_the_deletion_of_older_runs_which_sends_them_no_message() {
+    let (mut target, put) = with_older_runs(WITH_CHILD);
+    assert!(target.propose(Kind::PutRun(put.clone())).is_err_and(|refusal| refusal.contains("missed the deletion")));
+    let (namespace_id, messages) =
+        (target.harness.namespace.id.clone(), rows_of(&target.harness.kv, Table::Outbox).count());
+    target.apply(op::op::Kind::DropNamespace(DropNamespace { namespace_id, max: 9, import_epoch: 0 })).expect("a page");
+    assert_eq!(rows_of(&target.harness.kv, Table::Outbox).count(), messages);
+    target.propose(Kind::PutRun(put)).expect("a copy");
+}
+
+#[test]
+fn a_shard_that_has_missed_an_import_deletes_only_what_began_before_it() {
+    let fillers: String = (0..70).map(|number| format!("\nstart wf=old{number}")).collect();
+    let later = "tick 1s\nterminate wf=old0\nstart wf=open\nstart wf=closed\nterminate wf=closed";
+    let (mut target, _) = with_older_runs(&format!("{WITH_CHILD}\nschedule create s{fillers}\n{later}"));
+    assert!(target.wake() > 1);
+    let left: BTreeSet<_> = runs(&target.harness.kv).into_iter().map(|run| run.workflow_id).collect();
+    assert_eq!(left, ["closed".into(), "open".into()].into());
+    assert_eq!(rows_of(&target.harness.kv, Table::Schedule).count(), 0);
+    let here = tables::namespace_here(&target.harness.kv, &target.harness.namespace.id).expect("no fault");
+    assert!(here.import_finished && here.import_epoch == target.epoch);
 }
 
 #[test]

@@ -21,13 +21,20 @@ const PAGE_MAX: u32 = 1024;
 
 pub(super) fn page(ctx: &mut Context<'_, '_>, op: checked::Migration<'_>, page: &Wake) -> Decided<answer::Kind> {
     let answer = |next: Vec<u8>, changed| Ok(answer::Kind::Sweep(SweepAnswer { next: next.into(), changed }));
+    let is_first = super::is_first(ctx, op)?;
+    if is_first {
+        let swept = crate::namespace::drop_older(ctx, &op.namespace.id, op.epoch, &page.from)?;
+        if !swept.next.is_empty() {
+            return Ok(answer::Kind::Sweep(swept));
+        }
+    }
     let Some(here) = super::enter(ctx, op)? else { return answer(Vec::new(), 0) };
     if !here.import_finished {
         // A child that the import lacks has run at the source, and must not be created again.
         let here = NamespaceHere { import_finished: true, latest_deleted_child: ctx.now, ..here };
         tables::put_namespace_here(ctx.txn, &op.namespace.id, &here);
     }
-    if page.max == 0 {
+    if page.max == 0 || is_first {
         return answer(Vec::new(), 0);
     }
     let (keys, is_cut) = next_keys(ctx, &op.namespace.id, page)?;
@@ -58,11 +65,11 @@ pub(super) fn page(ctx: &mut Context<'_, '_>, op: checked::Migration<'_>, page: 
 /// more.
 fn next_keys(ctx: &Context<'_, '_>, namespace_id: &str, page: &Wake) -> Decided<(Vec<VisibleKey>, bool)> {
     let max = ctx.items_max(page.max.min(PAGE_MAX) as usize);
-    let lists = [List::Schedules, List::Activities, List::Workflows].map(|list| list.id(namespace_id));
-    let current = VisibleKey::decode(&page.from).ok().and_then(|last| lists.iter().position(|list| *list == last.list));
-    let (mut keys, mut after) = (Vec::new(), current.map(|_| page.from.as_ref()));
-    for list in lists.iter().skip(current.unwrap_or_default()) {
-        let is_cut = paging::list_keys(ctx, list, after.take(), max, &mut keys)?;
+    let mut keys = Vec::new();
+    for (list, after) in
+        paging::lists_from(&[List::Schedules, List::Activities, List::Workflows], namespace_id, &page.from)
+    {
+        let is_cut = paging::list_keys(ctx, &list, after, max, &mut keys)?;
         // Closed runs follow the open ones, newest first.
         let listed = keys.len();
         keys.retain(|key| !key.closed || key.time >= page.closed_since);

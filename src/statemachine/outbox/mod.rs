@@ -48,8 +48,11 @@ pub fn not_before_cause(now: i64, format: Format, proposal: &Proposal) -> i64 {
     }
 }
 
-/// Sends a message to a workflow and returns the message's id.
+/// Sends a message to a workflow and returns the message's id, or 0 if its namespace is being deleted.
 pub fn send(ctx: &mut Context<'_, '_>, namespace_id: &str, workflow_id: &str, kind: Kind) -> Decided<u64> {
+    if ctx.dropped_namespace.as_deref() == Some(namespace_id) {
+        return Ok(0);
+    }
     let least = if ctx.has(Rule::MessageIdsFromTime) { ctx.now.max(0) as u64 } else { 0 };
     let id = tables::next_outbox_id(ctx.txn, least)?;
     let op = Op { kind: Some(kind) }.encode_to_vec().into();

@@ -22,60 +22,50 @@ pub fn begin(ctx: &Context<'_, '_>, row: &mut Namespace, sweep: Sweep) -> Decide
 }
 
 /// Starts the sweep that gives closed runs the namespace's retention, and hands them to its archive. It never replaces one that
-/// clears or wakes an import, which starts it when it ends.
+/// wakes an import, which starts it when it ends.
 pub fn begin_retention(ctx: &Context<'_, '_>, row: &mut Namespace) -> Decided<()> {
-    if row.sweep.as_ref().is_some_and(|sweep| sweep.wake.is_some()) || is_clearing(row) {
+    if row.sweep.as_ref().is_some_and(|sweep| sweep.wake.is_some()) {
         return Ok(());
     }
     let retention = super::namespace::retention(row);
     begin(ctx, row, Sweep { retention, ..Default::default() })
 }
 
-/// Starts the sweep that deletes the runs of an earlier namespace with an import's id. A shard that has lost entries may have missed
-/// their deletion.
-pub fn begin_clearing(ctx: &Context<'_, '_>, row: &mut Namespace) -> Decided<()> {
-    begin(ctx, row, Sweep { drop: true, ..Default::default() })
+/// Returns whether the namespace came by an import that is finished.
+pub fn is_imported(row: &Namespace) -> bool {
+    let stage = row.migration.map(|migration| migration.stage());
+    row.import_epoch != 0 && !matches!(stage, Some(Stage::Copying | Stage::HistoryFiles)) && !is_deleted(row)
 }
 
-pub fn is_clearing(row: &Namespace) -> bool {
-    row.sweep.as_ref().is_some_and(|sweep| sweep.drop) && !is_deleted(row)
-}
-
-/// Returns the latest import whose runs the namespace's sweep deletes.
-pub fn dropped_epoch(row: &Namespace) -> i64 {
-    row.import_epoch.saturating_sub(is_clearing(row).into())
-}
-
-/// Returns the time of the last recovery or forced promotion, after which a data shard may be behind the system shard, or 0.
+/// Returns the time of the last recovery, resync or forced promotion, after which a data shard may be behind the system shard, or 0.
 pub fn lost_at(kv: &dyn Kv) -> Result<i64, Fault> {
     Ok(tables::shard_row(kv)?.lost_at.max(tables::cluster(kv)?.map_or(0, |cluster| cluster.recovered)))
 }
 
-/// Returns whether the namespace has had no resync since shards lost entries at this time. Even without sweeps it needs one, from
-/// which an export learns of the loss.
+/// Returns whether shards have lost entries, at this time, since the namespace's sweeps or its import began.
 pub fn needs_repeat(row: &Namespace, lost_at: i64) -> bool {
-    row.created.max(row.resynced) < lost_at
+    (row.sweeps > 0 || row.import_epoch != 0) && row.created.max(row.resynced) < lost_at
 }
 
-/// Begins the namespace's sweeps again in all shards. An open namespace stays open meanwhile.
+/// Returns whether a shard may have missed the namespace's finished import, and have the runs from before an export instead.
+/// The leader ends the import in all shards before it has the sweeps repeated.
+pub fn may_have_older_runs(row: &Namespace, lost_at: i64) -> bool {
+    is_imported(row) && needs_repeat(row, lost_at)
+}
+
+/// Begins the namespace's sweeps again in all shards.
 pub fn repeat(ctx: &mut Context<'_, '_>, namespace_id: &str) -> Decided<answer::Kind> {
     let done = Ok(answer::Kind::Done(Done {}));
     let Some(mut row) = tables::namespace(ctx.txn, namespace_id)? else { return done };
     row.resynced = ctx.now;
-    let stage = row.migration.map(|migration| migration.stage());
-    if let Some(migration) = row.migration.as_mut().filter(|_| stage == Some(Stage::Copying)) {
-        migration.copied_until = 0;
-    }
-    let is_imported = row.import_epoch != 0 && !matches!(stage, Some(Stage::Copying | Stage::HistoryFiles));
     match row.sweep.take() {
         Some(sweep) if sweep.drop || sweep.wake.is_some() => {
             begin(ctx, &mut row, Sweep { shards_done: Vec::new(), ..sweep })?;
         }
-        _ if is_imported => {
+        _ if is_imported(&row) => {
             let wake = Some(row.import_cut.saturating_sub(MESSAGE_TIME));
             begin(ctx, &mut row, Sweep { wake, ..Default::default() })?;
         }
-        _ if stage == Some(Stage::Copying) => begin_clearing(ctx, &mut row)?,
         _ if row.sweeps > 0 => begin_retention(ctx, &mut row)?,
         _ => {}
     }
@@ -98,9 +88,9 @@ pub fn end(ctx: &mut Context<'_, '_>, op: &EndSweep) -> Decided<answer::Kind> {
     if over {
         row.sweep = None;
     }
-    if over && drop && is_deleted(&row) {
+    if over && drop {
         remove(ctx, &row)?;
-    } else if over && (drop || wakes) {
+    } else if over && wakes {
         let is_first_waking = row.migration.take_if(|migration| migration.stage() == Stage::Waking).is_some();
         if row.archival.is_some() || !is_first_waking {
             begin_retention(ctx, &mut row)?;
@@ -163,7 +153,7 @@ mod tests {
     }
 
     fn imported(stage: Option<Stage>) -> Namespace {
-        let migration = stage.map(|stage| Migration { stage: stage.into(), copied_until: 5, ..Default::default() });
+        let migration = stage.map(|stage| Migration { stage: stage.into(), ..Default::default() });
         Namespace { import_epoch: 1, import_cut: DAY, migration, ..Default::default() }
     }
 
@@ -179,12 +169,12 @@ mod tests {
     }
 
     #[test]
-    fn an_unfinished_import_is_cleared_of_earlier_runs_and_copies_everything_again() {
-        let row = repeated(&imported(Some(Stage::Copying)));
-        assert!(is_clearing(&row) && dropped_epoch(&row) < row.import_epoch);
-        let row = after(&row, Kind::EndSweep(EndSweep { namespace_id: ID.into(), number: row.sweeps, shard: 1 }));
-        assert_eq!(row.migration, Some(Migration { stage: Stage::Copying.into(), ..Default::default() }));
-        assert!(row.sweep.is_some_and(|retention| !retention.drop && retention.wake.is_none()));
+    fn only_a_finished_import_waits_for_its_repeat() {
+        assert!(may_have_older_runs(&imported(None), NOW));
+        assert!(!may_have_older_runs(&repeated(&imported(None)), NOW));
+        for row in [imported(Some(Stage::Copying)), Namespace { sweeps: 1, ..Default::default() }] {
+            assert!(needs_repeat(&row, NOW) && !may_have_older_runs(&row, NOW));
+        }
     }
 
     #[test]

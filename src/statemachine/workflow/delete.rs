@@ -31,7 +31,9 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: checked::DeleteWorkflow<'_>) -> Dec
 
 /// Deletes a run, which is terminated first if it is open.
 pub fn delete(ctx: &mut Context<'_, '_>, run: Run) -> Decided<()> {
-    terminate(ctx, run)?.map_or(Ok(()), |run| remove(ctx, run))
+    let Some(run) = terminate(ctx, run)? else { return Ok(()) };
+    archive::note_deletion(ctx, &run)?;
+    remove(ctx, run)
 }
 
 /// Terminates a run that is about to be deleted, unless it has closed.

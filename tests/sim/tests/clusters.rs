@@ -147,6 +147,12 @@ fn a_recovered_replica_catches_up_with_a_sweep_and_a_promotion() {
 }
 
 #[test]
+fn a_recovered_replica_deletes_the_runs_from_before_an_import() {
+    passes(&["1000607"], "faults");
+    passes(&["1000617"], "faults");
+}
+
+#[test]
 fn a_second_recovery_does_not_run_beside_the_first() {
     for seed in (1_000_827..=1_000_857).step_by(10).chain([1_000_937, 1_000_957, 1_000_967]) {
         passes(&[&seed.to_string()], "faults");

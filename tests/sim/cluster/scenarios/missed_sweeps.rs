@@ -1,7 +1,9 @@
 //! A recovery keeps a replica that has missed changes of namespaces.
 
+use std::time::Duration;
+
 use everstep_storage::StoppedNode;
-use proto::everstep::migration::v1::{op, BeginImport, Op};
+use proto::everstep::migration::v1::{op, BeginImport, FinishImport, Op};
 use proto::everstep::migration_service::v1::migration_service_client::MigrationServiceClient;
 use proto::everstep::migration_service::v1::ChangeMigrationRequest;
 use proto::temporal::api::common::v1::WorkflowExecution;
@@ -56,20 +58,88 @@ async fn require_no_run_on(node: u64, namespace_id: &str) {
     faults::heal();
 }
 
-async fn import_begins_empty(id: String) {
-    let config = NamespaceConfig { workflow_execution_retention_ttl: Some(duration(DAY)), ..Default::default() };
-    let info = NamespaceInfo { id, ..Default::default() };
-    let begin = BeginImport { info: Some(info), config: Some(config), ..Default::default() };
-    let op = Some(Op { kind: Some(op::Kind::BeginImport(begin)), ..Default::default() });
+async fn delete_namespace() {
+    let delete = DeleteNamespaceRequest { namespace: DELETED.into(), ..Default::default() };
+    let mut client = OperatorServiceClient::new(channel(2, API_PORT));
+    within(20, client.delete_namespace(delete)).await.expect("two nodes work");
+}
+
+/// Changes the stage of an import into `DELETED`, and returns the import's epoch.
+async fn change_import(epoch: i64, kind: op::Kind) -> i64 {
+    let op = Some(Op { epoch, kind: Some(kind), ..Default::default() });
     let request = ChangeMigrationRequest { namespace: DELETED.into(), op, ..Default::default() };
-    eventually(30, "progress", async || {
+    let changed = eventually(120, "progress", async || {
         let mut client = MigrationServiceClient::new(channel(2, API_PORT));
         within(10, client.change_migration(request.clone())).await.map_err(|error| error.to_string())
-    })
-    .await;
-    let count = service::CountWorkflowExecutionsRequest { namespace: DELETED.into(), ..Default::default() };
-    let count = within(10, client(2).count_workflow_executions(count)).await.expect("the cluster works").count;
-    require(count == 0, "safety", || "an import has revived a workflow of a deleted namespace".into());
+    });
+    changed.await.namespace.unwrap_or_default().import_epoch
+}
+
+/// A node is down while a namespace is deleted and imported again without its workflow, and the recovery keeps its replica.
+pub async fn survivor_has_missed_an_import(is_finished: bool) {
+    let mut site = Site::new(1..=3, None).with_one_shard();
+    bring_up(&site).await;
+    let id = register_with_a_workflow().await;
+    load::start_order(client(2), "other", "nobody").await.expect("the cluster works");
+    // The deletion takes several entries, and comes to the oldest run last.
+    for number in 0..200 {
+        let order = load::order(&format!("filler-{number}"), "nobody");
+        let start = service::StartWorkflowExecutionRequest { namespace: DELETED.into(), ..order };
+        within(20, client(2).start_workflow_execution(start)).await.expect("the cluster works");
+    }
+    seconds(1).await;
+    faults::inject([Fault::Terminated(3)]).await;
+    seconds(5).await;
+    delete_namespace().await;
+    let config = NamespaceConfig { workflow_execution_retention_ttl: Some(duration(DAY)), ..Default::default() };
+    let info = NamespaceInfo { id: id.clone(), ..Default::default() };
+    let begin = BeginImport { info: Some(info), config: Some(config), ..Default::default() };
+    let epoch = change_import(0, op::Kind::BeginImport(begin)).await;
+    if is_finished {
+        change_import(epoch, op::Kind::FinishImport(FinishImport::default())).await;
+    }
+    seconds(5).await;
+    faults::inject([1, 2].map(Fault::Terminated)).await;
+    seconds(30).await;
+    faults::heal();
+    if !is_finished {
+        recover_with_the_last_replica(&mut site).await;
+        seconds(30).await;
+        return require_no_run_on(3, &id).await;
+    }
+    let ((), signalled) = tokio::join!(recover_with_the_last_replica(&mut site), signal_with_start("old"));
+    require(signalled.started, "safety", || "a run from before the import has taken a signal".into());
+    seconds(30).await;
+    let list = service::ListWorkflowExecutionsRequest { namespace: DELETED.into(), ..Default::default() };
+    let listed = within(10, client(2).list_workflow_executions(list)).await.expect("the cluster works").executions;
+    let runs: Vec<_> = listed.into_iter().map(|info| info.execution.unwrap_or_default().run_id).collect();
+    require(runs == [signalled.run_id], "safety", || format!("the namespace has the runs {runs:?}"));
+}
+
+/// Repeats the call without a pause until the cluster accepts it.
+async fn signal_with_start(workflow_id: &str) -> service::SignalWithStartWorkflowExecutionResponse {
+    let service::StartWorkflowExecutionRequest { workflow_id, workflow_type, task_queue, request_id, .. } =
+        load::order(workflow_id, "nobody");
+    let request = service::SignalWithStartWorkflowExecutionRequest {
+        namespace: DELETED.into(),
+        workflow_id,
+        workflow_type,
+        task_queue,
+        request_id: format!("signal-{request_id}"),
+        signal_name: "paid".into(),
+        ..Default::default()
+    };
+    let accepted = async {
+        loop {
+            match within(30, client(2).signal_with_start_workflow_execution(request.clone())).await {
+                Ok(answer) => return answer,
+                Err(_) => tokio::time::sleep(Duration::from_millis(5)).await,
+            }
+        }
+    };
+    let answer = tokio::time::timeout(Duration::from_secs(120), accepted).await;
+    require(answer.is_ok(), "progress", || "the recovered namespace stays closed".into());
+    answer.unwrap_or_default()
 }
 
 /// A node is down while a namespace is deleted and another's retention gets longer, and the recovery keeps its replica. By then the
@@ -93,10 +163,7 @@ pub async fn survivor_has_missed_a_sweep() {
     seconds(1).await;
     faults::inject([Fault::Terminated(3)]).await;
     seconds(5).await;
-    let delete = DeleteNamespaceRequest { namespace: DELETED.into(), ..Default::default() };
-    within(20, OperatorServiceClient::new(channel(2, API_PORT)).delete_namespace(delete))
-        .await
-        .expect("two nodes work");
+    delete_namespace().await;
     set_retention(DAY).await;
     faults::inject([1, 2].map(Fault::Terminated)).await;
     seconds(30).await;
@@ -111,6 +178,4 @@ pub async fn survivor_has_missed_a_sweep() {
         require(found.is_ok(), "safety", || format!("the old retention has deleted {id}: {found:?}"));
     }
     require_no_run_on(3, &deleted_id).await;
-    site.start_all().await;
-    import_begins_empty(deleted_id).await;
 }
