@@ -34,43 +34,50 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// Carries out all unfinished sweeps. Runs while this node leads the system shard.
 pub(super) async fn sweep(router: Arc<Router>, changed: Arc<Notify>) {
     loop {
-        let wait = match pending(&router) {
-            Ok(rows) if rows.is_empty() => CHECK_INTERVAL,
-            Ok(rows) => {
-                let mut wait = CHECK_INTERVAL;
-                for (row, is_to_repeat) in rows {
-                    if is_to_repeat {
-                        repeat(&router, &row).await;
-                        wait = RETRY_DELAY;
-                    } else if !sweep_namespace(&router, &row).await {
-                        wait = RETRY_DELAY;
-                    }
-                }
-                wait
-            }
-            Err(fault) => {
-                tracing::error!(%fault, "cannot read the namespaces");
-                RETRY_DELAY
-            }
-        };
-        // The rows are checked again after a change or a timeout.
-        let _ = timeout(wait, changed.notified()).await;
+        let lost_at = router.directory.lost_at();
+        // After a loss an imported namespace is closed until its repeat, which must not wait for a long sweep.
+        tokio::select! {
+            biased;
+            () = router.directory.until_loss_after(lost_at) => {}
+            () = sweep_once(&router, &changed, lost_at) => {}
+        }
     }
 }
 
-/// Returns the namespaces with an unfinished sweep, and with `true` those whose sweeps must be repeated first.
-fn pending(router: &Router) -> Result<Vec<(Namespace, bool)>, statemachine::Fault> {
+/// Begins the repeats that a loss calls for, or else works on the sweeps. Then waits until the rows are worth checking again.
+async fn sweep_once(router: &Arc<Router>, changed: &Notify, lost_at: i64) {
+    let mut wait = CHECK_INTERVAL;
+    match pending(router, lost_at) {
+        Ok(rows) if rows.iter().any(|row| needs_repeat(row, lost_at)) => {
+            for row in rows.iter().filter(|row| needs_repeat(row, lost_at)) {
+                repeat(router, row).await;
+            }
+            wait = RETRY_DELAY;
+        }
+        Ok(rows) => {
+            for row in rows {
+                if !sweep_namespace(router, &row).await {
+                    wait = RETRY_DELAY;
+                }
+            }
+        }
+        Err(fault) => {
+            tracing::error!(%fault, "cannot read the namespaces");
+            wait = RETRY_DELAY;
+        }
+    }
+    let _ = timeout(wait, changed.notified()).await;
+}
+
+/// Returns the namespaces whose sweeps are unfinished or must be repeated.
+fn pending(router: &Router, lost_at: i64) -> Result<Vec<Namespace>, statemachine::Fault> {
     let Some(rows) = router.directory.local(SYSTEM_SHARD) else { return Ok(Vec::new()) };
-    let lost_at = router.directory.lost_at();
     let (mut found, mut after) = (Vec::new(), None::<String>);
     loop {
         let page = tables::namespaces(&rows, after.as_deref(), NAMESPACES_PAGE)?;
         after = page.last().and_then(|row| row.info.as_ref()).map(|info| info.name.clone());
         let last = page.len() < NAMESPACES_PAGE;
-        for row in page {
-            let is_to_repeat = needs_repeat(&row, lost_at);
-            found.extend((is_to_repeat || row.sweep.is_some()).then_some((row, is_to_repeat)));
-        }
+        found.extend(page.into_iter().filter(|row| row.sweep.is_some() || needs_repeat(row, lost_at)));
         if last {
             return Ok(found);
         }

@@ -24,7 +24,6 @@ const PAGE_MAX: usize = 256;
 pub fn decide(ctx: &mut Context<'_, '_>) -> Decided<answer::Kind> {
     if ctx.has(Rule::SweepsRepeated) && tables::cluster(ctx.txn)?.is_some() {
         ctx.txn.effect(Effect::ClusterChanged);
-        ctx.txn.effect(Effect::NamespaceChanged { id: String::new(), name: String::new() });
     }
     Ok(begin(ctx))
 }

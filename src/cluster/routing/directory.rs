@@ -166,6 +166,12 @@ impl Directory {
         }
     }
 
+    /// Waits until this node knows of a later loss.
+    pub async fn until_loss_after(&self, lost_at: i64) {
+        let mut changed = self.row_versions.watch_cluster();
+        while self.lost_at() <= lost_at && changed.changed().await.is_ok() {}
+    }
+
     /// Returns the UUID that tells this cluster from all others, once this node knows it.
     pub fn uuid(&self) -> Option<String> {
         self.peers.identity().origin().uuid.clone()
