@@ -153,6 +153,11 @@ fn a_recovered_replica_deletes_the_runs_from_before_an_import() {
 }
 
 #[test]
+fn a_recovered_system_shard_completes_a_deletion() {
+    passes(&["1000627"], "faults");
+}
+
+#[test]
 fn a_second_recovery_does_not_run_beside_the_first() {
     for seed in (1_000_827..=1_000_857).step_by(10).chain([1_000_937, 1_000_957, 1_000_967]) {
         passes(&[&seed.to_string()], "faults");

@@ -13,7 +13,7 @@ use statemachine::testing::harness::START;
 use tokio::time::{sleep, timeout};
 
 use super::mishaps::backup_catches_up;
-use super::recoveries::{open_for_recovery, recover_with_the_last_replica};
+use super::recoveries::{open_for_recovery, recover_alone, recover_with_the_last_replica};
 use crate::faults::{self, BucketFault, Fault, LinkFault};
 use crate::load::{self, Load};
 use crate::machines::Order;
@@ -414,8 +414,7 @@ async fn recover_a_sealed_node(old: &Site) {
     faults::inject([2, 3].map(Fault::Killed)).await;
     faults::heal();
     let site = Site::new(2..=2, None);
-    let recovery = Recovery::open(&machines::data_dir(2), 2, &site.config(2).cluster_id).expect("it is stopped");
-    recovery.plan(Vec::new()).and_then(|plan| recovery.run(plan)).expect("it has all shards");
+    recover_alone(&site, 2);
     bring_up(&site).await;
     old.start(3).await;
     seconds(5).await;

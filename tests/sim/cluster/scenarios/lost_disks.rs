@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use everstep_cluster::{problems, Recovery};
+use everstep_cluster::problems;
 use everstep_storage::truncated;
 use futures::future::join_all;
 use proto::everstep::admin::v1::RemoveNodeRequest;
@@ -198,8 +198,7 @@ pub async fn old_pods_start_with_a_recovered_one() {
     growth::come_to_rest(&site).await;
     faults::inject([1, 2, 3].map(Fault::Killed)).await;
     faults::heal();
-    let recovery = Recovery::open(&data_dir(1), 1, &site.config(1).cluster_id).expect("it is stopped");
-    recovery.plan(Vec::new()).and_then(|plan| recovery.run(plan)).expect("it has all shards");
+    recoveries::recover_alone(&site, 1);
     world::count("recoveries");
     for node in 1..=3 {
         site.start(node).await;
@@ -236,8 +235,7 @@ pub async fn recovered_first_node() {
     faults::inject([1, 2, 3].map(faults::crash)).await;
     site.nodes.truncate(1);
     recoveries::leave_traces_of_children(1, site.config(1).data_shards);
-    let recovery = Recovery::open(&data_dir(1), 1, &site.config(1).cluster_id).expect("it is stopped");
-    recovery.plan(Vec::new()).and_then(|plan| recovery.run(plan)).expect("it has all shards");
+    recoveries::recover_alone(&site, 1);
     world::count("recoveries");
     for _ in 0..3 {
         faults::heal();
@@ -285,9 +283,7 @@ async fn lost_nodes_give_way(site: Site, survivor: u64) {
     let mut recovered = site;
     recovered.nodes = vec![survivor];
     recovered.forget_founders();
-    let cluster_id = recovered.config(survivor).cluster_id;
-    let recovery = Recovery::open(&data_dir(survivor), survivor, &cluster_id).expect("it is stopped");
-    recovery.plan(Vec::new()).and_then(|plan| recovery.run(plan)).expect("it has all shards");
+    recoveries::recover_alone(&recovered, survivor);
     world::count("recoveries");
     bring_up(&recovered).await;
     for config in configs {

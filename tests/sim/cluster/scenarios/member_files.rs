@@ -4,7 +4,7 @@ use everstep_backup::RestoreOptions;
 
 use super::growth::{add_nodes, come_to_rest};
 use super::mishaps::backup_catches_up;
-use super::recoveries::{open_for_recovery, recover_all};
+use super::recoveries::{recover_all, recover_alone};
 use super::{failover, last_replicas};
 use crate::faults::{self, Fault};
 use crate::load;
@@ -36,14 +36,12 @@ pub(super) async fn power_off(site: &Site) {
 
 async fn recover_first_node(site: &Site) {
     power_off(site).await;
-    let recovery = open_for_recovery(site, 1);
-    recovery.plan(Vec::new()).and_then(|plan| recovery.run(plan)).expect("it has all shards");
+    recover_alone(site, 1);
 }
 
 pub(super) fn recover(site: &Site) {
     if let [node] = site.nodes[..] {
-        let recovery = open_for_recovery(site, node);
-        recovery.plan(Vec::new()).and_then(|plan| recovery.run(plan)).expect("it has all shards");
+        recover_alone(site, node);
     } else {
         recover_all(site);
     }

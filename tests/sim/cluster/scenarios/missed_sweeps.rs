@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use everstep_storage::StoppedNode;
+use proto::everstep::admin::v1::TransferLeaderRequest;
 use proto::everstep::migration::v1::{op, BeginImport, FinishImport, Op};
 use proto::everstep::migration_service::v1::migration_service_client::MigrationServiceClient;
 use proto::everstep::migration_service::v1::ChangeMigrationRequest;
@@ -11,12 +12,14 @@ use proto::temporal::api::namespace::v1::{NamespaceConfig, NamespaceInfo};
 use proto::temporal::api::operatorservice::v1::operator_service_client::OperatorServiceClient;
 use proto::temporal::api::operatorservice::v1::DeleteNamespaceRequest;
 use proto::temporal::api::workflowservice::v1 as service;
-use statemachine::tables::{List, VisibleKey};
+use statemachine::system::namespace::is_deleted;
+use statemachine::tables::{self, List, VisibleKey};
 use statemachine::time::{duration, DAY, SECOND};
+use tonic::Code;
 
-use super::recoveries::recover_with_the_last_replica;
-use crate::faults::{self, Fault};
-use crate::operator::{bring_up, channel, eventually, seconds, within};
+use super::recoveries::{recover_alone, recover_with_the_last_replica};
+use crate::faults::{self, Fault, LinkFault};
+use crate::operator::{admin, bring_up, channel, eventually, seconds, within};
 use crate::site::{Site, API_PORT};
 use crate::workers::{client, NAMESPACE};
 use crate::world::require;
@@ -178,4 +181,36 @@ pub async fn survivor_has_missed_a_sweep() {
         require(found.is_ok(), "safety", || format!("the old retention has deleted {id}: {found:?}"));
     }
     require_no_run_on(3, &deleted_id).await;
+}
+
+/// A namespace's deletion reaches the only survivor in the data shard, but not in the system shard.
+pub async fn survivor_has_half_of_a_deletion() {
+    let mut site = Site::new(1..=3, None).with_one_shard();
+    bring_up(&site).await;
+    let id = register_with_a_workflow().await;
+    for (shard, node_id) in [(0, 2), (1, 1)] {
+        within(20, admin(2).transfer_leader(TransferLeaderRequest { shard, node_id })).await.expect("all nodes work");
+    }
+    seconds(5).await;
+    faults::inject([(2, 3), (3, 2)].map(|(from, to)| Fault::Link(from, to, LinkFault::LosesPackets))).await;
+    delete_namespace().await;
+    seconds(2).await;
+    faults::inject([3, 2, 1].map(Fault::Terminated)).await;
+    seconds(10).await;
+    faults::heal();
+    {
+        let node = StoppedNode::open(&machines::data_dir(3)).expect("it is stopped");
+        let row = tables::namespace(&node.rows(0).expect("it has the system shard"), &id).expect("no fault");
+        require(row.is_some_and(|row| !is_deleted(&row)), "scenario", || "the survivor has the deletion".into());
+    }
+    site.nodes = vec![3];
+    site.forget_founders();
+    recover_alone(&site, 3);
+    site.start_all().await;
+    let describe = service::DescribeNamespaceRequest { namespace: DELETED.into(), ..Default::default() };
+    eventually(60, "progress", async || match within(10, client(3).describe_namespace(describe.clone())).await {
+        Err(error) if error.code() == Code::NotFound => Ok(()),
+        other => Err(format!("the namespace is half deleted: {other:?}")),
+    })
+    .await;
 }

@@ -180,6 +180,7 @@ async fn of_recoveries(seed: u64) {
         827 | 837 => rival_recoveries::recovered_apart(1, seed % 1000 == 837).await,
         847 | 857 => rival_recoveries::recovered_apart(2, seed % 1000 == 857).await,
         607 | 617 => missed_sweeps::survivor_has_missed_an_import(seed % 1000 == 617).await,
+        627 => missed_sweeps::survivor_has_half_of_a_deletion().await,
         707 => missed_sweeps::survivor_has_missed_a_sweep().await,
         807 => failover::survivor_has_missed_the_promotion().await,
         817 | 917 => member_files::founders_are_emptied(seed % 1000 == 917).await,

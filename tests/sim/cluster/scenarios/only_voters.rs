@@ -5,7 +5,7 @@ use std::time::Duration;
 use everstep_storage::identity::Note;
 use proto::temporal::api::workflowservice::v1::StartWorkflowExecutionRequest;
 
-use super::recoveries::{open_for_recovery, plan_of_all, recover_all, two_survivors};
+use super::recoveries::{plan_of_all, recover_all, recover_alone, two_survivors};
 use crate::faults::{self, Fault};
 use crate::load;
 use crate::machines::{self, Order};
@@ -125,8 +125,7 @@ pub async fn only_voter_loses_the_other_member() {
     require(serving(&[1]).await.is_empty(), "safety", || "n1 serves without an answer from n2".into());
     faults::inject([Fault::Terminated(1)]).await;
     faults::heal();
-    let recovery = open_for_recovery(&site, 1);
-    recovery.plan(Vec::new()).and_then(|plan| recovery.run(plan)).expect("it has all shards");
+    recover_alone(&site, 1);
     site.start(1).await;
     eventually(60, "progress", async || start_once(1, "first").await.map_err(|error| error.to_string())).await;
 }

@@ -35,6 +35,11 @@ pub(super) fn plan_of_all(site: &Site) -> RecoveryPlan {
     open_for_recovery(site, site.nodes[0]).plan(surveys).expect("each slot has a replica left")
 }
 
+pub(super) fn recover_alone(site: &Site, node: u64) {
+    let recovery = open_for_recovery(site, node);
+    recovery.plan(Vec::new()).and_then(|plan| recovery.run(plan)).expect("it has all shards");
+}
+
 /// Recovers a cluster from all its nodes, and returns their surveys.
 pub(super) fn recover_all(site: &Site) -> Vec<Survey> {
     let surveys = survey_all(site);
