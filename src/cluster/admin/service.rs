@@ -13,6 +13,7 @@ use proto::everstep::time_zones::v1::Op as TimeZoneDatabase;
 use statemachine::op::op::Kind;
 use statemachine::op::{answer, Resync, SealShard};
 use statemachine::quarantine::describe;
+use statemachine::split::layout;
 use statemachine::time_zones::database;
 use statemachine::Rule;
 use tokio::time::Instant;
@@ -50,6 +51,32 @@ impl AdminService {
 
     async fn commit_in(&self, shard: u32, kind: Kind) -> Result<answer::Kind, Status> {
         self.server.router.commit(shard, kind, Instant::now() + REQUEST_TIMEOUT).await
+    }
+
+    /// Commits an op in a shard, or in its children if it is split meanwhile. The op must be harmless to repeat.
+    async fn commit_across_splits(&self, shard: u32, kind: Kind) -> Result<(), Status> {
+        let mut left = vec![shard];
+        while let Some(shard) = left.pop() {
+            match self.commit_in(shard, kind.clone()).await {
+                Ok(_) => {}
+                Err(error) if error.code() != Code::Unavailable => return Err(error),
+                Err(error) => left.extend(self.children_of(shard).await.ok_or(error)?),
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the children of a shard that has been split. Waits a while for a split that is under way.
+    async fn children_of(&self, shard: u32) -> Option<Vec<u32>> {
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
+        loop {
+            let rows = self.rows().await.ok()?;
+            if let Some(split) = layout::end_of(&rows.splits, shard) {
+                return Some(split.children.iter().map(|child| child.shard).collect());
+            }
+            rows.planned_split.filter(|split| split.parent == shard)?;
+            self.server.router.await_split(shard, deadline).await.ok()?;
+        }
     }
 
     /// Fails if the cluster's data format lacks `rule`.
@@ -249,7 +276,7 @@ impl AdminService {
     async fn resync(&self, _request: admin::ResyncRequest) -> Result<admin::ChangeResponse, Status> {
         self.require("resyncs", Rule::Resync).await?;
         for shard in self.server.directory.data_shards() {
-            self.commit_in(shard, Kind::Resync(Resync::default())).await?;
+            self.commit_across_splits(shard, Kind::Resync(Resync::default())).await?;
         }
         if self.server.directory.format().has(Rule::SweepsRepeated) {
             self.commit(Kind::Resync(Resync::default())).await?;
@@ -269,7 +296,7 @@ impl AdminService {
         let (edition, note) = time_zones::edition_for(&version, force, &before).map_err(refused)?;
         let op = TimeZoneDatabase { edition: Some(edition), zones };
         for shard in before.shards.iter().filter(|shard| shard.edition != op.edition) {
-            self.commit_in(shard.shard, Kind::TimeZones(op.clone())).await?;
+            self.commit_across_splits(shard.shard, Kind::TimeZones(op.clone())).await?;
         }
         let after = time_zones::status(&self.server, Instant::now() + REQUEST_TIMEOUT).await?;
         if after.shards.iter().any(|shard| shard.edition != op.edition) {

@@ -184,7 +184,7 @@ impl Router {
     }
 
     /// Waits a moment for the slot map to name the children of a shard.
-    pub(super) async fn await_split(&self, shard: u32, deadline: Instant) -> Result<(), RouteError> {
+    pub(crate) async fn await_split(&self, shard: u32, deadline: Instant) -> Result<(), RouteError> {
         let (mut changed, until) =
             (self.directory.row_versions.watch_cluster(), deadline.min(Instant::now() + MOVED_DELAY));
         while !self.directory.rows().is_split(shard) && timeout_at(until, changed.changed()).await.is_ok() {}

@@ -211,6 +211,11 @@ fn shards_split_and_replicas_move_during_faults() {
 }
 
 #[test]
+fn a_resync_outlasts_splits() {
+    passes(&["1000614"], "requests for splits");
+}
+
+#[test]
 fn a_backup_restores_the_moments_of_a_split() {
     passes(&["1000004"], "splits");
 }

@@ -7,7 +7,8 @@ use everstep_base::simulation::DiskAccess;
 use everstep_cluster::{has_planned_voters, problems, splits};
 use everstep_storage::ReplicaDirectory;
 use proto::everstep::admin::v1::{
-    ClusterStatusResponse, RemoveNodeRequest, ReplicaStatus, SetReplicasRequest, ShardStatus, SplitShardsRequest,
+    ClusterStatusResponse, RemoveNodeRequest, ReplicaStatus, ResyncRequest, SetReplicasRequest, ShardStatus,
+    SplitShardsRequest,
 };
 use proto::temporal::api::workflowservice::v1::DescribeTaskQueueRequest;
 use statemachine::state::Replicas;
@@ -80,6 +81,25 @@ pub(super) async fn come_to_rest(site: &Site) -> ClusterStatusResponse {
         has_planned_voters(&status).then_some(status).ok_or_else(|| "replicas have yet to move".to_owned())
     })
     .await
+}
+
+/// A command that commits in every shard does not fail while they are split.
+pub async fn resynced_during_splits() {
+    let site = Site::new(1..=4, None).with_one_shard();
+    come_to_rest(&site).await;
+    ask_for_shards(&site, 8).await;
+    let resyncs = async {
+        loop {
+            let answer = within(30, admin(pick(&site.nodes)).resync(ResyncRequest::default())).await;
+            require(answer.is_ok(), "progress", || format!("a resync has failed without a fault: {answer:?}"));
+            sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        _ = come_to_rest(&site) => {}
+        _ = resyncs => {}
+    }
 }
 
 /// A leader whose disk hangs leaves its streams open. Its former followers must still drop their replicas, and create them again.
