@@ -112,6 +112,10 @@ enum Holders {
 }
 
 impl Holders {
+    fn is_chosen(self, status: &ClusterStatusResponse) -> bool {
+        status.replicas_on_voters == (self == Self::Voters)
+    }
+
     /// Returns whether these nodes, and no others, have each data shard up to its commit index in `committed`. That index is taken
     /// from the first status in which the shard has a leader, so that new writes do not prolong the wait.
     fn have_the_data(self, status: &ClusterStatusResponse, committed: &mut BTreeMap<u32, u64>) -> bool {
@@ -127,7 +131,7 @@ impl Holders {
                 node.up && if is_holder { applied >= index.max(1) } else { applied == 0 }
             })
         };
-        status.replicas_on_voters == (self == Self::Voters) && status.shards.iter().skip(1).all(is_placed)
+        self.is_chosen(status) && status.shards.iter().skip(1).all(is_placed)
     }
 }
 
@@ -143,11 +147,14 @@ impl Replicas {
             return Ok(begun);
         }
         output.step(&begun)?;
-        let committed = RefCell::default();
-        let is_over = |status: &ClusterStatusResponse| self.on.have_the_data(status, &mut committed.borrow_mut());
-        let missed =
-            "the choice is recorded, but not all nodes have followed it yet, or another was made meanwhile: see `everstep cluster status`";
+        let (committed, is_reversed, began) = (RefCell::default(), Cell::new(false), Instant::now());
+        let is_over = |status: &ClusterStatusResponse| {
+            is_reversed.set(!self.on.is_chosen(status) && began.elapsed() > LAG_MAX);
+            is_reversed.get() || self.on.have_the_data(status, &mut committed.borrow_mut())
+        };
+        let missed = "the choice is recorded, but not all nodes have followed it yet: see `everstep cluster status`";
         wait(&self.nodes, self.waiting.timeout, &is_over, missed, output).await?;
+        ensure!(!is_reversed.get(), "another command has reversed the choice");
         Ok(format!("each data shard is stored by {who}"))
     }
 }

@@ -51,6 +51,10 @@ impl AdminService {
             let splits = Vec::from_iter(splits::to_come(status, shards));
             let obstacle = splits.iter().find_map(|split| splits::obstacle(status, split));
             match obstacle.or_else(|| splits::overcrowded(status, &splits)).filter(|_| shards > least) {
+                Some(why) if status.wanted_shards > least => Err(Objection::WhileDown(format!(
+                    "the splits wait, because {why}; the earlier request for {} shards holds, unless you pass `--cancel`",
+                    status.wanted_shards
+                ))),
                 Some(why) => Err(Objection::WhileDown(format!("no shard is split, because {why}"))),
                 None => Ok(splits),
             }
