@@ -7,7 +7,7 @@ use anyhow::Context;
 use everstep_base::boxed;
 use everstep_base::listener::Listener;
 use everstep_base::telemetry::requests::MetricsLayer;
-use futures::future::{join, OptionFuture};
+use futures::future::{join, ready, FutureExt, OptionFuture};
 use proto::everstep::archive::v1::archive_service_server::ArchiveServiceServer;
 use proto::everstep::concurrency::v1::concurrency_service_server::ConcurrencyServiceServer;
 use proto::everstep::migration_service::v1::migration_service_server::MigrationServiceServer;
@@ -29,7 +29,7 @@ use super::frontend::{ApiParts, Frontend};
 use super::health::HealthService;
 use super::http::{self, Gateway};
 use super::interceptor::InterceptorLayer;
-use super::migration::MigrationService;
+use super::migration::{same_cluster, MigrationService};
 use super::operator_service::OperatorService;
 use super::workflow_service::WorkflowService;
 use super::{connections, memory, ConcurrencyService};
@@ -67,6 +67,9 @@ pub async fn serve(
     let completion_bytes = parts.config.limits.completion_bytes().max(parts.config.frontend.message_bytes_max);
     let completions = Routes::new(workflow_service(frontend.clone(), completion_bytes)).prepare();
     let routed = tower::service_fn(move |request: ::http::Request<_>| {
+        if let Err(refusal) = same_cluster::require(&shared, request.headers()) {
+            return ready(Ok(refusal.into_http())).boxed();
+        }
         let (routes, bytes_max) = match request.uri().path().ends_with(".WorkflowService/RespondWorkflowTaskCompleted")
         {
             true => (&completions, completion_bytes),

@@ -16,6 +16,10 @@ use crate::tls::{system_cas, trusted_cas, ClientTls, Connector, Files};
 
 /// The `client-name` header of `everstep import` and `everstep export`.
 pub const MIGRATION_CLIENT: &str = "everstep-migration";
+/// The header with the UUID of the cluster that such a command has first reached, and the error of any other cluster.
+pub const CLUSTER_HEADER: &str = "everstep-cluster";
+pub const OTHER_CLUSTER: &str =
+    "the cluster has been restored, recovered or replaced since this command began; run the command again";
 
 /// Flags for connections with TLS.
 #[derive(clap::Args, Clone, Debug, Default)]

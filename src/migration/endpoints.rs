@@ -3,7 +3,6 @@
 use proto::temporal::api::enums::v1::TaskQueueType;
 use proto::temporal::api::nexus::v1::{endpoint_target::Variant, EndpointSpec};
 use proto::temporal::api::operatorservice::v1 as operator;
-use tonic::Code;
 
 use super::report::{Problem, Report};
 use super::server::{Failed, Server};
@@ -81,7 +80,7 @@ pub async fn copy(migration: &Migration, report: &mut Report) -> anyhow::Result<
     for spec in check(migration, report).await? {
         let name = spec.name.clone();
         let refusal = match migration.target.call(operator::CreateNexusEndpointRequest { spec: Some(spec) }).await {
-            Err(failed) if failed.status.code() == Code::FailedPrecondition => Some(failed.status.message().into()),
+            Err(failed) if failed.is_failed_precondition() => Some(failed.status.message().into()),
             answer => refusal(answer)?,
         };
         refusal.into_iter().for_each(|reason| report.problem(Problem::new(KIND, &name, reason)));

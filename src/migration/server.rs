@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use anyhow::{anyhow, Context};
-use everstep_base::client::{ApiChannel, ApiConnector, MIGRATION_CLIENT};
+use everstep_base::client::{ApiChannel, ApiConnector, CLUSTER_HEADER, MIGRATION_CLIENT, OTHER_CLUSTER};
 use everstep_base::rate_limit::Pacer;
 use parking_lot::Mutex;
 use prost::Name;
@@ -165,7 +166,12 @@ impl Failed {
         matches!(self.status.code(), InvalidArgument | AlreadyExists | OutOfRange | Unimplemented | Internal | DataLoss)
             || is_too_large(&self.status)
             || (READS_OF_ITEMS.contains(&self.method)
-                && matches!(self.status.code(), Code::FailedPrecondition | Code::PermissionDenied))
+                && (self.is_failed_precondition() || self.status.code() == Code::PermissionDenied))
+    }
+
+    /// Returns whether this request's precondition has failed, and not that of the whole command.
+    pub fn is_failed_precondition(&self) -> bool {
+        self.status.code() == Code::FailedPrecondition && self.status.message() != OTHER_CLUSTER
     }
 
     pub fn with_status(self, status: Status) -> Self {
@@ -184,6 +190,8 @@ pub struct Server {
     pacer: Pacer,
     last_note: Mutex<Instant>,
     has_answered: AtomicBool,
+    /// The UUID of the Everstep cluster that has answered first. No other accepts this command's requests.
+    cluster: OnceLock<AsciiMetadataValue>,
     is_everstep: bool,
     pub version: Version,
     /// False for Temporal's standard visibility, which cannot count, and knows hardly any queries.
@@ -222,6 +230,7 @@ impl Server {
             pacer,
             last_note: Mutex::new(Instant::now()),
             has_answered: AtomicBool::new(false),
+            cluster: OnceLock::new(),
             is_everstep: false,
             version: Version::default(),
             has_queries: true,
@@ -249,6 +258,9 @@ impl Server {
         if let Ok(namespace) = self.namespace.parse() {
             request.metadata_mut().insert("temporal-namespace", namespace);
         }
+        if let Some(cluster) = self.cluster.get() {
+            request.metadata_mut().insert(CLUSTER_HEADER, cluster.clone());
+        }
         let path = format!("/{}/{method}", R::SERVICE).try_into().expect("names of services and methods are ASCII");
         let mut grpc = tonic::client::Grpc::new(self.channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX);
         let sent = async {
@@ -256,11 +268,11 @@ impl Server {
             grpc.unary(request, path, proto::codec::Codec::<R, R::Response>::default()).await
         };
         let answer = timeout(limit, sent).await.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")));
-        answer.map(tonic::Response::into_inner).map_err(|status| Failed {
-            address: self.address.clone(),
-            method,
-            status,
-        })
+        let response = answer.map_err(|status| Failed { address: self.address.clone(), method, status })?;
+        if let Some(cluster) = response.metadata().get(CLUSTER_HEADER) {
+            self.cluster.get_or_init(|| cluster.clone());
+        }
+        Ok(response.into_inner())
     }
 
     /// Sends a request until it is answered or refused, or until the server has been away for too long.
@@ -327,10 +339,8 @@ impl Server {
         match self.call(message).await {
             Err(failed)
                 if failed.is_not_offered()
-                    || matches!(
-                        failed.status.code(),
-                        Code::InvalidArgument | Code::NotFound | Code::FailedPrecondition
-                    ) =>
+                    || failed.is_failed_precondition()
+                    || matches!(failed.status.code(), Code::InvalidArgument | Code::NotFound) =>
             {
                 Ok(None)
             }

@@ -4,12 +4,19 @@ import asyncio
 import contextlib
 import http.server
 import shutil
+import signal
+import subprocess
 import threading
 from datetime import UTC, datetime, timedelta
 
+import pytest
 from by_hand import COMPLETE, event_types, run_task, start_child
-from servers import Commands, Everstep, Temporal, eventually
-from temporalio.api.workflowservice.v1 import ResetWorkflowExecutionRequest, StartWorkflowExecutionRequest
+from servers import EVERSTEP, Commands, Everstep, Temporal, eventually, free_port
+from temporalio.api.workflowservice.v1 import (
+    ResetWorkflowExecutionRequest,
+    SignalWorkflowExecutionRequest,
+    StartWorkflowExecutionRequest,
+)
 from temporalio.client import (
     Client,
     Schedule,
@@ -72,6 +79,45 @@ def test_after_a_loss_of_entries_no_copy_is_trusted(tmp_path):
         (problem,) = asyncio.run(commands.run("export verify", code=1))["problems"]
         assert "recovery or a resync" in problem["reason"]
         assert "may have lost" in asyncio.run(commands.run("export finish", code=1))
+
+
+def test_finish_hands_nothing_over_to_a_target_that_may_have_lost_its_copies(tmp_path):
+    async def interrupted_finish(action):
+        """Returns the error of a `finish` that is stopped for the action, once it has sealed the source."""
+        service = (await Client.connect(source.address)).workflow_service
+        more = SignalWorkflowExecutionRequest(
+            namespace="n", workflow_execution={"workflow_id": "open"}, signal_name="s"
+        )
+        process = await commands.start("export finish", "--rate", 10)
+        with pytest.raises(RPCError, match="is sealed"):
+            while process.returncode is None:
+                await service.signal_workflow_execution(more)
+                await asyncio.sleep(0.1)
+        process.send_signal(signal.SIGSTOP)
+        try:
+            action()
+        finally:
+            process.send_signal(signal.SIGCONT)
+        _, errors = await process.communicate()
+        assert process.returncode == 1
+        return errors.decode()
+
+    def restore():
+        config, storage = tmp_path / "node.toml", ["--storage", tmp_path / "backup"]
+        subprocess.run([EVERSTEP, "backup", "create", *storage, "--address", target.nodes()[0]["peer"]], check=True)
+        target.stop()
+        listen = f'listen = {{ api = "{target.address}", peer = "127.0.0.1:{free_port()}" }}'
+        config.write_text(f'data_dir = "{tmp_path}/restored"\n{listen}')
+        subprocess.run([EVERSTEP, "backup", "restore", *storage, "--config", config], check=True)
+        target.start(EVERSTEP, "server", "--config", config)
+
+    with Everstep(tmp_path / "source", "--namespace", "n") as source, Everstep(tmp_path / "target") as target:
+        commands = Commands(source, target, "n")
+        source.cli("workflow start -n n --type Open --task-queue q --workflow-id open")
+        assert "a resync meanwhile" in asyncio.run(interrupted_finish(target.resync))
+        assert "has been restored" in asyncio.run(interrupted_finish(restore))
+        assert "It has the work" in asyncio.run(commands.run("export finish"))["result"]
+        asyncio.run(commands.run("export verify"))
 
 
 def test_a_run_that_is_reset_after_its_copy_hands_its_child_to_the_new_run(tmp_path):

@@ -3,6 +3,7 @@
 
 pub(super) mod foreign_token;
 pub(super) mod gate;
+pub(super) mod same_cluster;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -47,7 +48,7 @@ impl migration_service_server::MigrationService for MigrationService {
         &self,
         request: Request<GetMigrationRequest>,
     ) -> Result<Response<GetMigrationResponse>, Status> {
-        answer(None, get(&self.0, Call::new(request)).await)
+        same_cluster::name(&self.0, answer(None, get(&self.0, Call::new(request)).await)?)
     }
 
     async fn change_migration(

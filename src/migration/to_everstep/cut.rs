@@ -105,7 +105,14 @@ async fn hand_over(
     let own = claim(target, epoch, 0).await?;
     // Nothing can use a sealed source, but requests that were under way may end after `began`.
     let quiet_since = if migration.source.is_everstep() { now() + SEALING_TIME.as_nanos() as i64 } else { began };
-    let prepared = prepare(&copier(migration, Some(epoch), Some(quiet_since)).await?, concessions, report).await;
+    let copier = copier(migration, Some(epoch), Some(quiet_since)).await?;
+    let prepared = async {
+        let may_finish = prepare(&copier, concessions, report).await?;
+        let is_whole = target.migration().await?.lost_at <= began;
+        ensure!(is_whole, "{target} has had a recovery or a resync meanwhile, and may lack copies: run `finish` again");
+        Ok(may_finish)
+    };
+    let prepared = prepared.await;
     if !matches!(prepared, Ok(true)) {
         // The claim fails if another command has taken over, which then decides about the source. If it has reopened
         // the source already, it could not know what this command has closed since.
