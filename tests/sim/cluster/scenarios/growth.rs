@@ -6,6 +6,7 @@ use everstep_backup::RestoreOptions;
 use everstep_base::simulation::DiskAccess;
 use everstep_cluster::{has_planned_voters, problems, splits};
 use everstep_storage::ReplicaDirectory;
+use futures::future::join_all;
 use proto::everstep::admin::v1::{
     ClusterStatusResponse, RemoveNodeRequest, ReplicaStatus, ResyncRequest, SetReplicasRequest, ShardStatus,
     SplitShardsRequest,
@@ -87,18 +88,15 @@ pub(super) async fn come_to_rest(site: &Site) -> ClusterStatusResponse {
 pub async fn resynced_during_splits() {
     let site = Site::new(1..=4, None).with_one_shard();
     come_to_rest(&site).await;
-    ask_for_shards(&site, 8).await;
-    let resyncs = async {
-        loop {
-            let answer = within(30, admin(pick(&site.nodes)).resync(ResyncRequest::default())).await;
-            require(answer.is_ok(), "progress", || format!("a resync has failed without a fault: {answer:?}"));
-            sleep(Duration::from_millis(20)).await;
-        }
-    };
+    ask_for_shards(&site, 12).await;
+    let resyncs = site.nodes.iter().map(async |&node| loop {
+        let answer = within(30, admin(node).resync(ResyncRequest::default())).await;
+        require(answer.is_ok(), "progress", || format!("a resync has failed without a fault: {answer:?}"));
+    });
     tokio::select! {
         biased;
         _ = come_to_rest(&site) => {}
-        _ = resyncs => {}
+        _ = join_all(resyncs) => {}
     }
 }
 
