@@ -97,6 +97,16 @@ pub async fn reopen(migration: &Migration, own: i64) -> anyhow::Result<bool> {
     Ok(is_open)
 }
 
+/// Like [`reopen`], but fails if the source has been handed over to the copy `own`, which must then not be deleted.
+pub async fn reopen_for_undo(migration: &Migration, own: i64) -> anyhow::Result<bool> {
+    let is_open = reopen(migration, own).await?;
+    ensure!(
+        successor(&migration.source).await? != Some(own),
+        "`finish` has made the cut; run it to its end, or see `undo --force`"
+    );
+    Ok(is_open)
+}
+
 /// Lets a source serve again, whoever has taken over.
 pub async fn reopen_by_force(source: &Server) -> anyhow::Result<()> {
     if source.is_everstep() {

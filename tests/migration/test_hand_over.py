@@ -102,20 +102,30 @@ def test_finish_hands_nothing_over_to_a_target_that_may_have_lost_its_copies(tmp
         assert process.returncode == 1
         return errors.decode()
 
-    def restore():
-        config, storage = tmp_path / "node.toml", ["--storage", tmp_path / "backup"]
+    def back_up_and_restore():
         subprocess.run([EVERSTEP, "backup", "create", *storage, "--address", target.nodes()[0]["peer"]], check=True)
+        restore("first")
+
+    def restore(name):
         target.stop()
+        config = tmp_path / f"{name}.toml"
         listen = f'listen = {{ api = "{target.address}", peer = "127.0.0.1:{free_port()}" }}'
-        config.write_text(f'data_dir = "{tmp_path}/restored"\n{listen}')
+        config.write_text(f'data_dir = "{tmp_path}/{name}"\n{listen}')
         subprocess.run([EVERSTEP, "backup", "restore", *storage, "--config", config], check=True)
+        (target.folder / "log").write_text("")
         target.start(EVERSTEP, "server", "--config", config)
+        target.await_log("serving")
 
     with Everstep(tmp_path / "source", "--namespace", "n") as source, Everstep(tmp_path / "target") as target:
-        commands = Commands(source, target, "n")
+        commands, storage = Commands(source, target, "n"), ["--storage", tmp_path / "backup"]
         source.cli("workflow start -n n --type Open --task-queue q --workflow-id open")
         assert "a resync meanwhile" in asyncio.run(interrupted_finish(target.resync))
-        assert "has been restored" in asyncio.run(interrupted_finish(restore))
+        assert "has been restored" in asyncio.run(interrupted_finish(back_up_and_restore))
+        asyncio.run(commands.run("export finish"))
+
+        # The target loses the hand-over, which the source remembers.
+        restore("second")
+        assert "has made the cut" in asyncio.run(commands.run("export undo", "--yes", code=1))
         assert "It has the work" in asyncio.run(commands.run("export finish"))["result"]
         asyncio.run(commands.run("export verify"))
 

@@ -62,16 +62,8 @@ pub async fn finish(migration: &Arc<Migration>, concessions: Concessions) -> any
             }
         },
     };
-    ensure!(
-        owner::may_take_over(migration, epoch).await?,
-        "{target} has finished an import of the namespace, but {source} was reopened or has another target: both may be serving"
-    );
-    if source.is_everstep() {
-        // From the cut on, the source keeps to itself how its own copies of the runs end.
-        owner::seal(source, epoch, true).await?;
-    }
-    endpoints::copy(migration, &mut report).await?;
-    await_waking(target).await?;
+    let unknown = || format!("the import is finished, so {target} may be serving, but the hand-over is not confirmed");
+    complete(migration, epoch, &mut report).await.with_context(unknown)?;
     if is_recovered_since_finish(target).await? {
         bail!("the import is finished, but {target} may have lost some of it in a recovery: run `verify`");
     }
@@ -84,6 +76,21 @@ pub async fn finish(migration: &Arc<Migration>, concessions: Concessions) -> any
     };
     let is_ok = report.problem_count == 0 || concessions.leave_refused;
     Ok(Report { ok: is_ok, ..report.conclude(outcome, format!("{done} What is named above has stayed behind.")) })
+}
+
+/// Does what follows the end of the import at the target.
+async fn complete(migration: &Migration, epoch: i64, report: &mut Report) -> anyhow::Result<()> {
+    let source = &migration.source;
+    ensure!(
+        owner::may_take_over(migration, epoch).await?,
+        "{source} was reopened or has another target: both may be serving"
+    );
+    if source.is_everstep() {
+        // From the cut on, the source keeps to itself how its own copies of the runs end.
+        owner::seal(source, epoch, true).await?;
+    }
+    endpoints::copy(migration, report).await?;
+    await_waking(&migration.target).await
 }
 
 /// Returns whether the target's shards may have fallen back to older copies since the last pass.

@@ -109,7 +109,7 @@ async fn claim(target: &Server, epoch: i64, only_from: u64) -> anyhow::Result<u6
 pub(super) async fn undo(migration: &Migration) -> anyhow::Result<bool> {
     let epoch = unfinished(migration).await?.import_epoch;
     claim(&migration.target, epoch, 0).await?;
-    let is_open = owner::reopen(migration, epoch).await?;
+    let is_open = owner::reopen_for_undo(migration, epoch).await?;
     migration.target.change_import(epoch, Kind::UndoImport(UndoImport {})).await?;
     Ok(is_open)
 }

@@ -438,11 +438,7 @@ pub(super) async fn check_undo(migration: &Migration) -> anyhow::Result<Created>
 
 pub(super) async fn undo(migration: &Migration) -> anyhow::Result<bool> {
     let (source, own) = (&migration.source, check_undo(migration).await?.successor());
-    let is_open = owner::reopen(migration, own).await?;
-    ensure!(
-        owner::successor(source).await? != Some(own),
-        "`finish` has made the cut; run it to its end, or see `undo --force`"
-    );
+    let is_open = owner::reopen_for_undo(migration, own).await?;
     migration.target.call(DeleteNamespaceRequest { namespace: source.namespace.clone(), ..Default::default() }).await?;
     Ok(is_open)
 }
