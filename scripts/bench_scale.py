@@ -88,7 +88,7 @@ def split(runs: int, rate: float, seconds: int) -> None:
         cluster(server, "shards", "4")
         if during.done():
             sys.exit("the load has ended before the split: raise --seconds")
-        print(f"{runs} runs, {size / 1e6:.0f} MB: the command took {time.monotonic() - began:.1f} s")
+        print(f"a shard of {size / 1e6:.0f} MB: the command took {time.monotonic() - began:.1f} s")
         keys = ["p50_ms", "p99_ms", "max_ms"]
         rows = (
             [name, *(cell([report], key) for key in keys)]
