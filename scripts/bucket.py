@@ -30,7 +30,7 @@ class Bucket:
     port: int
     relay_port: int
     requests: list[Request] = field(default_factory=list)
-    # The relay calls these before and after it passes a request on. If one returns True, the client gets a 503.
+    # The relay calls these before and after S3 has done a request. If one returns True, the client gets a 503.
     before: Callable[[Request], object] = lambda _: False
     after: Callable[[Request], object] = lambda _: False
 
@@ -81,7 +81,7 @@ def relay_of(bucket: Bucket) -> type[http.server.BaseHTTPRequestHandler]:
                 connection.request(self.command, self.path, body, dict(self.headers))
                 response = connection.getresponse()
                 body = response.read()
-            if bucket.after(request):
+            if response.status < 500 and bucket.after(request):
                 return self.send_error(503)
             self.send_response_only(response.status)
             for name, value in response.getheaders():

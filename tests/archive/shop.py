@@ -119,10 +119,11 @@ class Shop:
 
         await eventually(is_empty)
 
-    def kill_owner_of(self, port):
-        """Kills the node that has opened a connection from this port."""
+    def kill_owner_of(self, port, server_port):
+        """Kills the node that has connected two ports. Connections to other servers can come from the same port."""
         rows = (line.split() for line in pathlib.Path("/proc/net/tcp").read_text().splitlines())
-        sockets = {f"socket:[{row[9]}]" for row in rows if row[1].endswith(f":{port:04X}")}
+        ports = [f"{port:04X}", f"{server_port:04X}"]
+        sockets = {f"socket:[{row[9]}]" for row in rows if [row[1][-4:], row[2][-4:]] == ports}
         for node in json.loads((self.folder / "db/dev.json").read_text())["nodes"]:
             for file in pathlib.Path(f"/proc/{node['pid']}/fd").glob("*"):
                 with contextlib.suppress(FileNotFoundError):

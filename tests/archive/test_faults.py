@@ -5,6 +5,7 @@ import contextlib
 import threading
 import time
 from datetime import datetime, timezone
+from urllib.parse import unquote
 
 from shop import CARD, ORDERS, Shop, eventually, history, run, serving
 
@@ -56,7 +57,7 @@ async def survive_a_kill(shop, bucket, numbers, when, extension):
 
     def kill(request):
         if request.method == "PUT" and request.path.endswith(extension) and once.acquire(blocking=False):
-            killed.append(shop.kill_owner_of(request.client_port))
+            killed.append((shop.kill_owner_of(request.client_port, bucket.relay_port), request.path))
             return True
         return False
 
@@ -68,8 +69,10 @@ async def survive_a_kill(shop, bucket, numbers, when, extension):
         return killed and '"problems": []' in run(f"everstep cluster status --json --address {shop.peer}", code=None)
 
     await eventually(is_healthy_again)
-    assert killed[0]
     await shop.await_retention()
+    ((node, path),) = killed
+    name = unquote(path).split("/", 2)[2]
+    assert node and (name in bucket.sizes(name)) == (when == "after"), f"the kill of node {node} {when} {path}"
     return histories
 
 
