@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::operator::until_done;
 use super::Cluster;
 
 const SHARDS: &str = "12";
@@ -44,10 +45,22 @@ impl Cluster {
         for node in 1..=2 * self.plan.nodes {
             let turn = self.turn.lock().await;
             self.members.lock().remove(&node);
-            operate(&["remove", &node.to_string(), "--no-wait"]).await?;
+            until_done(|| self.remove_despite_doubt(node)).await?;
+            println!("{:8.1} s  done: cluster remove {node}", began.elapsed().as_secs_f64());
             drop(turn);
             self.gone(node).await?;
         }
         Ok(())
+    }
+
+    /// A node cannot check the log of a release at its start, so a fault soon after the upgrade can put entries in doubt. No disk was
+    /// set back, so the manual's answer is `disarm`. The checkers find any write that was lost nevertheless.
+    async fn remove_despite_doubt(&self, node: u64) -> anyhow::Result<()> {
+        let removed = self.operate(&["cluster", "remove", &node.to_string(), "--no-wait"], &self.ids()).await;
+        if removed.as_ref().is_err_and(|error| error.to_string().contains("entries in doubt")) {
+            println!("node {node} has entries in doubt: cluster disarm");
+            self.operate(&["cluster", "disarm", "--yes"], &self.ids()).await?;
+        }
+        removed.map(drop)
     }
 }
