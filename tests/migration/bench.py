@@ -58,7 +58,10 @@ async def copy(folder, runs):
 
 async def pause(folder, runs):
     """Hands open workflows over from Temporal, and compares the time with that of describing them."""
-    with Temporal(folder / "source", "--namespace", NAMESPACE) as source, Everstep(folder / "target") as target:
+    with (
+        Temporal(folder / "source", "--namespace", NAMESPACE, partitions=4) as source,
+        Everstep(folder / "target") as target,
+    ):
         client = await Client.connect(source.address, namespace=NAMESPACE)
         await for_each(runs, lambda name: client.start_workflow("Order", id=name, task_queue="orders"))
         while (await client.count_workflows()).count < runs:

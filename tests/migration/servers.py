@@ -58,22 +58,27 @@ class Server(contextlib.AbstractContextManager):
 
 
 class Temporal(Server):
-    def __init__(self, folder, *flags, can_import=False):
+    """By default tasks go only to a queue's root partition, because `by_hand` needs them in its backlog."""
+
+    def __init__(self, folder, *flags, can_import=False, partitions=1):
         super().__init__(folder)
-        database = folder / "temporal.db"
-        command = ["temporal", "server", "start-dev", "--headless", "--port", self.port, "-f", database, *flags]
-        command += ["--sqlite-pragma", "journal_mode=WAL", "--sqlite-pragma", "synchronous=OFF"]
-        self.start(*command)
-        self.await_log("Metrics:")
+        self.database = database = folder / "temporal.db"
+        self.command = ["temporal", "server", "start-dev", "--headless", "--port", self.port, "-f", database, *flags]
+        self.command += ["--sqlite-pragma", "journal_mode=WAL", "--sqlite-pragma", "synchronous=OFF"]
+        self.command += ["--dynamic-config-value", f"matching.numTaskqueueWritePartitions={partitions}"]
+        self.restart()
         if can_import:
             self.stop()
             with contextlib.closing(sqlite3.connect(database)) as connection, connection:
                 (stored,) = connection.execute("SELECT data FROM cluster_metadata_info").fetchone()
                 is_global_namespace_enabled = b"\x48\x01"
                 connection.execute("UPDATE cluster_metadata_info SET data = ?", [stored + is_global_namespace_enabled])
-            (folder / "log").write_text("")
-            self.start(*command)
-            self.await_log("Metrics:")
+            self.restart()
+
+    def restart(self):
+        (self.folder / "log").write_text("")
+        self.start(*self.command)
+        self.await_log("Metrics:")
 
 
 class Everstep(Server):
@@ -98,6 +103,23 @@ class Everstep(Server):
     def resync(self):
         peer = self.nodes()[0]["peer"]
         subprocess.run([EVERSTEP, "cluster", "resync", "--address", peer], timeout=PATIENCE, check=True)
+
+    def restore(self, name, storage, *flags):
+        """Replaces the cluster by a restored node at the same address, and returns what the restore prints."""
+        self.stop()
+        config = self.folder / f"{name}.toml"
+        listen = f'listen = {{ api = "{self.address}", peer = "127.0.0.1:{free_port()}" }}'
+        config.write_text(f'data_dir = "{self.folder}/{name}"\n{listen}')
+        arguments = [EVERSTEP, "backup", "restore", "--storage", storage, "--config", config, "--json", *flags]
+        printed = subprocess.check_output(arguments, timeout=PATIENCE)
+        (self.folder / "log").write_text("")
+        self.start(EVERSTEP, "server", "--config", config)
+        self.await_log("serving")
+        return json.loads(printed)
+
+    def status(self):
+        arguments = [EVERSTEP, "cluster", "status", "--json", "--address", self.nodes()[0]["peer"]]
+        return json.loads(subprocess.run(arguments, capture_output=True, timeout=PATIENCE, check=False).stdout)
 
     async def kill_leader(self):
         script = [sys.executable, ROOT / "scripts/everstep_cluster.py", "kill-leader", "--seconds", "30"]

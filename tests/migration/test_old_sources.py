@@ -7,7 +7,16 @@ import sqlite3
 import uuid
 from datetime import timedelta
 
-from by_hand import COMPLETE, command, event_types, run_task, schedule_activity, start_child, take_activity
+from by_hand import (
+    COMPLETE,
+    command,
+    event_types,
+    poll_activity,
+    run_task,
+    schedule_activity,
+    start_child,
+    take_activity,
+)
 from older import Older
 from servers import Commands, Everstep, Temporal, eventually
 from temporalio import client as sdk
@@ -48,7 +57,7 @@ def test_an_old_source_hides_no_worker_and_no_waiting_action(tmp_path):
         finish = asyncio.create_task(commands.run("import finish", code=1))
         while not finish.done():
             with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(take_activity(source, "payments"), 1)
+                await asyncio.wait_for(poll_activity(source, "payments"), 1)
         assert 'still polls the task queue "payments"' in await finish
 
         temporal.cli(

@@ -6,7 +6,7 @@ import time
 from datetime import UTC, datetime, timedelta
 
 import pytest
-from by_hand import COMPLETE, event_types, run_task, schedule_activity, take_activity
+from by_hand import COMPLETE, event_types, poll_activity, run_task, schedule_activity, take_activity
 from older import Older
 from servers import Commands, Everstep, Temporal, eventually
 from temporalio import client as sdk
@@ -77,7 +77,7 @@ async def a_worker_that_was_only_busy_gets_no_moved_activity(source, commands):
     await let_activity_wait(source)
     await commands.run("import finish")
     with pytest.raises(TimeoutError):
-        await asyncio.wait_for(take_activity(source, "orders"), 4)
+        await asyncio.wait_for(poll_activity(source, "orders"), 4)
     target = await Client.connect(commands.own.address, namespace=source.namespace)
     assert (await take_activity(target, "orders")).attempt == 1
     await commands.run("import verify")

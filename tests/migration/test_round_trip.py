@@ -241,7 +241,9 @@ async def round_trip(application, temporal, cluster):
 
 def test_a_namespace_under_load_moves_to_everstep_and_back(tmp_path):
     with (
-        Temporal(tmp_path / "temporal", "--search-attribute", "Owner=Keyword", can_import=True) as temporal,
+        Temporal(
+            tmp_path / "temporal", "--search-attribute", "Owner=Keyword", can_import=True, partitions=4
+        ) as temporal,
         Everstep(tmp_path / "everstep", "--hide-replicas", nodes=3) as cluster,
     ):
         asyncio.run(round_trip(Application(tmp_path / "ledger"), temporal, cluster))
