@@ -32,15 +32,16 @@ pub(super) async fn delete_left_behind(shard: u32, router: &Arc<Router>) {
     }
 }
 
-/// Repeats the deletion after each further loss, which `cluster resync` reports while the leader stays.
+/// Repeats the deletion after each further loss, which `cluster resync` reports while the leader stays, and after a switch to a
+/// format that can delete more.
 pub(super) async fn watch_left_behind(shard: u32, router: Arc<Router>) {
     let mut checked = None;
     loop {
         sleep(CHECK_INTERVAL).await;
-        let losses = losses(shard, &router).ok();
-        if losses != checked {
+        let now = Some((losses(shard, &router).ok(), router.directory.format()));
+        if now != checked {
             delete_left_behind(shard, &router).await;
-            checked = losses;
+            checked = now;
         }
     }
 }

@@ -357,8 +357,14 @@ fn needs_resync(server: &Server, row: &Standby) -> bool {
 }
 
 /// Ends the standby in every shard. The system shard goes last, because the nodes begin to work when it has ended.
-pub(super) async fn open_shards(server: &Server, row: &Standby) -> anyhow::Result<()> {
+pub(super) async fn open_shards(server: &Arc<Server>, row: &Standby) -> anyhow::Result<()> {
     let end = End { resync: needs_resync(server, row), may_lack_entries: row.may_lack_entries };
+    if end.resync {
+        let note = server.switch_format_for_imports().await?;
+        if !note.is_empty() {
+            tracing::warn!("{note}");
+        }
+    }
     let end = |shard| commit(server, shard, Kind::End(end));
     let deadline = Instant::now() + CATCH_UP_TIMEOUT;
     while let Err(error) = try_join_all(server.directory.data_shards().into_iter().map(end)).await {

@@ -275,13 +275,14 @@ impl AdminService {
 
     async fn resync(&self, _request: admin::ResyncRequest) -> Result<admin::ChangeResponse, Status> {
         self.require("resyncs", Rule::Resync).await?;
+        let note = self.server.switch_format_for_imports().await?;
         for shard in self.server.directory.data_shards() {
             self.commit_across_splits(shard, Kind::Resync(Resync::default())).await?;
         }
         if self.server.directory.format().has(Rule::SweepsRepeated) {
             self.commit(Kind::Resync(Resync::default())).await?;
         }
-        Ok(admin::ChangeResponse::default())
+        Ok(admin::ChangeResponse { note })
     }
 
     async fn time_zones(&self, _request: admin::TimeZonesRequest) -> Result<admin::TimeZonesResponse, Status> {

@@ -9,13 +9,17 @@ use everstep_base::periodic;
 use proto::everstep::admin::v1::ClusterStatusResponse;
 use statemachine::op::op::Kind;
 use statemachine::op::{answer, Op, SwitchFormat};
-use statemachine::Format;
+use statemachine::system::sweep::is_imported;
+use statemachine::{tables, Format, Rule};
+use tokio::time::Instant;
+use tonic::Status;
 
-use crate::{Server, SYSTEM_SHARD};
+use crate::{Server, Target, SYSTEM_SHARD};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Time for which every node must have run the new version before the switch. `everstep cluster upgrade` does not wait.
 const SWITCH_DELAY: Duration = Duration::from_secs(60 * 60);
+const SWITCH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Proposes a format switch when one is due and this node leads the system shard. Runs until dropped.
 pub(crate) async fn switch_format(server: Arc<Server>) {
@@ -43,6 +47,35 @@ pub(crate) async fn switch_format(server: Arc<Server>) {
             Ok(_) => tracing::info!(format = format.number(), "the cluster has switched to a newer data format"),
             Err(error) => tracing::debug!(%error, "switching the data format failed; retrying"),
         }
+    }
+}
+
+impl Server {
+    /// Switches the format before shards go on from different moments, if the cluster has an imported namespace. A shard may have
+    /// its runs from before an export, which only a later format deletes. Returns a note for the operator, or an empty text.
+    pub async fn switch_format_for_imports(self: &Arc<Self>) -> Result<String, Status> {
+        if self.directory.format().has(Rule::SweepsRepeated) {
+            return Ok(String::new());
+        }
+        let deadline = Instant::now() + SWITCH_TIMEOUT;
+        let rows =
+            self.router.read(Target::System, deadline).await.map_err(|error| Status::unavailable(error.to_string()))?;
+        let namespaces =
+            tables::namespaces(&rows, None, usize::MAX).map_err(|fault| Status::internal(fault.to_string()))?;
+        drop(rows);
+        if !namespaces.iter().any(is_imported) {
+            return Ok(String::new());
+        }
+        let Some(format) = newest_of_all(&self.status().await).ok().filter(|format| format.has(Rule::SweepsRepeated))
+        else {
+            return Ok("a node is down or has an earlier version, so an imported namespace may go on with runs from before its \
+                       import until `everstep cluster upgrade` has succeeded"
+                .into());
+        };
+        self.router
+            .commit(SYSTEM_SHARD, Kind::SwitchFormat(SwitchFormat { format: format.number() }), deadline)
+            .await?;
+        Ok(format!("the cluster has switched to data format {}, which repairs imported namespaces", format.number()))
     }
 }
 
