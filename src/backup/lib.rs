@@ -23,6 +23,7 @@ mod catalog;
 mod checks;
 mod copies;
 mod encryption;
+mod later_exports;
 mod lineage;
 mod log_copy;
 pub mod log_segment;

@@ -19,6 +19,7 @@ use statemachine::standby::{self, Begin, Primary};
 use statemachine::{op, state, tables, Format};
 
 use super::catalog::only_one;
+use super::later_exports::{self, LaterExports};
 use super::rebuild::rebuild;
 use super::standby::claims::{Claims, Standbys};
 use super::{format_time, stored_clusters, Problem, Storage, StoredCluster};
@@ -58,6 +59,7 @@ pub struct Restored {
     pub successor: anyhow::Result<Option<String>>,
     /// Whether the original cluster's standbys, if it has any, could be told of the restore.
     pub recorded: anyhow::Result<()>,
+    pub later_exports: LaterExports,
 }
 
 /// Restores a cluster. `config` describes the node that will run with the data, and the other members.
@@ -98,10 +100,14 @@ pub async fn restore(storage: &Storage, options: RestoreOptions<'_>, config: &Co
     }
     let node = blocking::in_place(|| StoppedNode::open(&directory.path(), config.node_id, StorageConfig::default()))?;
     let layout = layout(storage, &cluster, moment, options, config)?;
+    let mut later_exports = LaterExports::default();
     for shard in cluster.shards_at(moment).into_iter().filter(|shard| *shard == 0 || !options.spread) {
         let mut replica =
             restore_shard(storage, &mut cluster, (shard, moment), options.standby, &node, &mut damaged).await?;
         if shard == 0 {
+            if accepts_writes {
+                later_exports = later_exports::seal(storage, &cluster, moment, &mut replica).await?;
+            }
             blocking::in_place(|| {
                 replica.apply_last(command(new_cluster(config, &uuid, options.frozen, &layout), moment))
             })?;
@@ -123,7 +129,15 @@ pub async fn restore(storage: &Storage, options: RestoreOptions<'_>, config: &Co
         Note::Restored.write(&config.data_dir, &clock::now().to_string())?;
         directory.finish()
     })?;
-    Ok(Restored { moment, cluster_id: cluster.cluster_id, uuid: cluster.uuid, damaged, successor, recorded })
+    Ok(Restored {
+        moment,
+        cluster_id: cluster.cluster_id,
+        uuid: cluster.uuid,
+        damaged,
+        successor,
+        recorded,
+        later_exports,
+    })
 }
 
 fn refuse_successor(successor: Option<String>) -> anyhow::Result<()> {
@@ -299,7 +313,7 @@ fn new_cluster(config: &Config, uuid: &str, frozen: bool, layout: &op::Layout) -
     })
 }
 
-fn command(kind: Kind, moment: i64) -> Command {
+pub(super) fn command(kind: Kind, moment: i64) -> Command {
     let proposal = op::Proposal {
         time_and_seed: Some(op::TimeAndSeed { now: moment, seed: Bytes::copy_from_slice(&rand::random::<[u8; 16]>()) }),
         op: Some(op::Op { kind: Some(kind) }),

@@ -370,9 +370,16 @@ impl Restore {
         if let Some(what) = successor.as_deref().map(backup::describe_successor) {
             eprintln!("warning: {what}. It has the later writes, and may still run the same workflows.");
         }
+        let exported = &restored.later_exports.namespaces;
+        for name in exported {
+            text += &format!("\nThe namespace {name:?} was exported later, so it is sealed. `everstep export undo --force` opens it.");
+        }
+        if restored.later_exports.is_incomplete {
+            eprintln!("warning: the backup lacks some of the later log, so a namespace that was exported since may be open here too");
+        }
         let json = json!({
             "cluster_id": name, "uuid": uuid, "moment": moment, "frozen": self.frozen, "damaged": damaged,
-            "successor": successor,
+            "successor": successor, "exported_later": exported,
         });
         output.print(&(text + "\n"), &json)
     }
