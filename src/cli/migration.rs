@@ -166,6 +166,10 @@ enum Step<R: Remote> {
         /// Finish an import although activities time out during the wait for Temporal's workers.
         #[arg(long)]
         let_activities_time_out: bool,
+        /// Finish although the seal does not reach a node or the continuous backup of an Everstep source. A cluster that is
+        /// recovered from that node, or restored from that backup, serves the namespace beside the target.
+        #[arg(long)]
+        allow_partial_seal: bool,
     },
     /// Compare both sides, run by run.
     ///
@@ -248,6 +252,7 @@ async fn run<R: Remote>(step: Step<R>, direction: Direction) -> anyhow::Result<R
             workers_stop_together,
             busy_workers_stopped,
             let_activities_time_out,
+            allow_partial_seal,
         } => {
             let concessions = Concessions {
                 leave_refused,
@@ -256,6 +261,7 @@ async fn run<R: Remote>(step: Step<R>, direction: Direction) -> anyhow::Result<R
                 workers_stop_together,
                 busy_workers_stopped,
                 let_activities_time_out,
+                allow_partial_seal,
             };
             servers.migration(direction, FINISH_RATE).await?.finish(concessions).await
         }

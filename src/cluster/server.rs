@@ -44,6 +44,8 @@ pub struct Server {
     pub(crate) undecided: Undecided,
     /// The continuous backup's status. `None` if no continuous backup is configured.
     pub(crate) backup: Mutex<Option<BackupStatus>>,
+    /// A request waits for the continuous backup to get past this time.
+    pub(crate) backup_wanted_after: Mutex<Option<i64>>,
     /// Why the runs of the shards that this node leads cannot be archived.
     pub(crate) archive_errors: Mutex<BTreeMap<u32, String>>,
     pub(crate) failover: Mutex<FailoverState>,
@@ -72,6 +74,7 @@ impl Server {
             round_trips: RoundTrips::default(),
             undecided: Undecided::default(),
             backup: Mutex::default(),
+            backup_wanted_after: Mutex::default(),
             archive_errors: Mutex::default(),
             failover: Mutex::new(failover),
             founders: Mutex::new(founders),

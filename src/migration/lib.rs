@@ -65,6 +65,8 @@ pub struct Concessions {
     pub busy_workers_stopped: bool,
     /// An import waits for workers although activities time out meanwhile.
     pub let_activities_time_out: bool,
+    /// A node or the backup of an Everstep source may lack the seal.
+    pub allow_partial_seal: bool,
 }
 
 /// The two servers of a migration.

@@ -393,6 +393,19 @@ impl Server {
         self.call(own::GetMigrationRequest { namespace: self.namespace.clone(), ..Default::default() }).await
     }
 
+    /// Returns when a shard last lost entries. Version 0.3.0 does not tell, so that may have been just now.
+    pub async fn may_have_lost_at(&self) -> Result<i64, Failed> {
+        Ok(self.migration().await?.lost_at.unwrap_or(i64::MAX))
+    }
+
+    /// Returns the nodes and the backup that may lack the namespace's row, after a short wait. Version 0.3.0 does not tell.
+    pub async fn lacking(&self) -> Result<Option<Vec<String>>, Failed> {
+        let namespace = self.namespace.clone();
+        let answer =
+            self.call(own::GetMigrationRequest { namespace, with_lacking: true, ..Default::default() }).await?;
+        Ok(answer.lost_at.map(|_| answer.lacking))
+    }
+
     /// Returns the task queues that have settings.
     pub async fn configured_queues(&self) -> Result<Vec<String>, Failed> {
         let namespace = self.namespace.clone();

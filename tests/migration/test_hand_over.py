@@ -3,18 +3,13 @@
 import asyncio
 import contextlib
 import http.server
-import shutil
-import signal
-import subprocess
 import threading
 from datetime import UTC, datetime, timedelta
 
-import pytest
 from by_hand import COMPLETE, event_types, run_task, start_child
-from servers import EVERSTEP, Commands, Everstep, Temporal, eventually, free_port
+from servers import Commands, Everstep, Temporal, eventually
 from temporalio.api.workflowservice.v1 import (
     ResetWorkflowExecutionRequest,
-    SignalWorkflowExecutionRequest,
     StartWorkflowExecutionRequest,
 )
 from temporalio.client import (
@@ -27,107 +22,6 @@ from temporalio.client import (
     ScheduleSpec,
 )
 from temporalio.service import RPCError
-
-
-def test_a_restored_source_is_read_anew_although_its_history_is_as_long_as_the_copy(tmp_path):
-    with Everstep(tmp_path / "source", "--namespace", "n") as source, Everstep(tmp_path / "target") as target:
-        commands = Commands(source, target, "n")
-        for name in ("open", "closed"):
-            source.cli(f"workflow start -n n --type Open --task-queue q --workflow-id {name}")
-        source.concurrency("set -n n -t q --workflow-type Open --per-key 1 --key acme=2")
-        charge = "-n n --activity-id charge"
-        start = f"activity start {charge} --type Charge --task-queue q --start-to-close-timeout 1h"
-        source.cli(start)
-        source.stop()
-        shutil.copytree(source.folder / "db", tmp_path / "backup")
-        source.restart()
-        source.cli("workflow terminate -n n --workflow-id closed")
-        source.cli("workflow signal -n n --workflow-id open --name old")
-        source.cli("workflow start -n n --type Open --task-queue q --workflow-id lost")
-        source.cli(f"activity terminate {charge}")
-        source.cli(start)
-        asyncio.run(commands.run("export copy"))
-        source.stop()
-        shutil.rmtree(source.folder / "db")
-        (tmp_path / "backup").rename(source.folder / "db")
-        source.restart()
-        source.cli("workflow signal -n n --workflow-id open --name new")
-
-        assert "has lost events" in asyncio.run(commands.run("export finish"))["notes"][0]
-        assert asyncio.run(commands.run("export verify"))["counts"]["equal_runs"] == 2
-        assert "Running" in target.cli(f"activity describe {charge}")
-        (limit,) = target.concurrency("show -n n -t q")["limits"]
-        assert (limit["per_key"], limit["keys"], limit["waiting"]) == (1, {"acme": 2}, 2)
-        assert '"signalName": "new"' in target.cli("workflow show -n n --workflow-id open --output json")
-        assert "Total: 2" in target.cli("""workflow count -n n --query 'ExecutionStatus = "Running"'""")
-
-
-def test_after_a_loss_of_entries_no_copy_is_trusted(tmp_path):
-    with Everstep(tmp_path / "source", "--namespace", "n") as source, Everstep(tmp_path / "target") as target:
-        commands = Commands(source, target, "n")
-        for name in ("deleted", "newest"):
-            source.cli(f"workflow start -n n --type Open --task-queue q --workflow-id {name}")
-            source.cli(f"workflow terminate -n n --workflow-id {name}")
-        asyncio.run(commands.run("export copy"))
-        # The source still has the newest event, so only a comparison of all copies finds the older one.
-        source.cli("workflow delete -n n --workflow-id deleted")
-        source.resync()
-        assert asyncio.run(commands.run("export finish"))["counts"]["runs_deleted_at_the_source"] == 1
-        asyncio.run(commands.run("export verify"))
-
-        target.resync()
-        (problem,) = asyncio.run(commands.run("export verify", code=1))["problems"]
-        assert "recovery or a resync" in problem["reason"]
-        assert "may have lost" in asyncio.run(commands.run("export finish", code=1))
-
-
-def test_finish_hands_nothing_over_to_a_target_that_may_have_lost_its_copies(tmp_path):
-    async def interrupted_finish(action):
-        """Returns the error of a `finish` that is stopped for the action, once it has sealed the source."""
-        service = (await Client.connect(source.address)).workflow_service
-        more = SignalWorkflowExecutionRequest(
-            namespace="n", workflow_execution={"workflow_id": "open"}, signal_name="s"
-        )
-        process = await commands.start("export finish", "--rate", 10)
-        with pytest.raises(RPCError, match="is sealed"):
-            while process.returncode is None:
-                await service.signal_workflow_execution(more)
-                await asyncio.sleep(0.1)
-        process.send_signal(signal.SIGSTOP)
-        try:
-            action()
-        finally:
-            process.send_signal(signal.SIGCONT)
-        _, errors = await process.communicate()
-        assert process.returncode == 1
-        return errors.decode()
-
-    def back_up_and_restore():
-        subprocess.run([EVERSTEP, "backup", "create", *storage, "--address", target.nodes()[0]["peer"]], check=True)
-        restore("first")
-
-    def restore(name):
-        target.stop()
-        config = tmp_path / f"{name}.toml"
-        listen = f'listen = {{ api = "{target.address}", peer = "127.0.0.1:{free_port()}" }}'
-        config.write_text(f'data_dir = "{tmp_path}/{name}"\n{listen}')
-        subprocess.run([EVERSTEP, "backup", "restore", *storage, "--config", config], check=True)
-        (target.folder / "log").write_text("")
-        target.start(EVERSTEP, "server", "--config", config)
-        target.await_log("serving")
-
-    with Everstep(tmp_path / "source", "--namespace", "n") as source, Everstep(tmp_path / "target") as target:
-        commands, storage = Commands(source, target, "n"), ["--storage", tmp_path / "backup"]
-        source.cli("workflow start -n n --type Open --task-queue q --workflow-id open")
-        assert "a resync meanwhile" in asyncio.run(interrupted_finish(target.resync))
-        assert "has been restored" in asyncio.run(interrupted_finish(back_up_and_restore))
-        asyncio.run(commands.run("export finish"))
-
-        # The target loses the hand-over, which the source remembers.
-        restore("second")
-        assert "has made the cut" in asyncio.run(commands.run("export undo", "--yes", code=1))
-        assert "It has the work" in asyncio.run(commands.run("export finish"))["result"]
-        asyncio.run(commands.run("export verify"))
 
 
 def test_a_run_that_is_reset_after_its_copy_hands_its_child_to_the_new_run(tmp_path):

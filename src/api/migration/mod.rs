@@ -7,6 +7,7 @@ pub(super) mod same_cluster;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use everstep_cluster::{Consistency, Target, SYSTEM_SHARD};
 use everstep_reads::requests::{GetCopies, GetLastOutcome, GetStandalone};
@@ -38,6 +39,8 @@ use super::workflow_service::{archive, deployment, schedule};
 
 /// Maximum number of runs in one GetCopies request.
 const COPIES_MAX: usize = 1000;
+/// Longest wait of one request for the nodes and the backup that lack a seal.
+const LACKING_WAIT: Duration = Duration::from_secs(10);
 
 pub struct MigrationService(pub Arc<Frontend>);
 
@@ -112,6 +115,10 @@ async fn get(frontend: &Frontend, call: Call<GetMigrationRequest>) -> Result<Get
         let rows = frontend.router.read(Target::System, call.until(CALL_TIMEOUT)).await?;
         queues.extend(tables::queue_configs(&rows, Some(&namespace.id), usize::MAX)?.into_iter().map(|row| row.name));
     }
+    let mut lacking = Vec::new();
+    if call.message.with_lacking {
+        lacking = frontend.server.await_all_copies(call.until(LACKING_WAIT)).await?;
+    }
     let (deadline, request) = (call.until(CALL_TIMEOUT), call.message);
     let config = frontend.live.of(&request.namespace);
     if let Some(mut put) = request.schedule {
@@ -133,7 +140,8 @@ async fn get(frontend: &Frontend, call: Call<GetMigrationRequest>) -> Result<Get
         message_bytes_max: config.frontend.message_bytes_max as u64,
         last_outcome,
         archive_uri: archive_uri(frontend).unwrap_or_default(),
-        lost_at: lost_at(frontend)?,
+        lost_at: Some(lost_at(frontend)?),
+        lacking,
     })
 }
 

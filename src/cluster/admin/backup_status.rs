@@ -30,11 +30,23 @@ impl Server {
     }
 
     /// Returns whether a shard's log should be backed up ahead of schedule, because its entries would not be retained
-    /// until the next regular copy, or because a split waits for them.
+    /// until the next regular copy, or because a split or a request waits for them.
     pub fn has_much_log_to_copy(&self) -> bool {
-        self.groups.has_much_log_to_copy()
+        self.wants_early_copy()
             || self.latest_statuses().iter().any(|node| node.has_much_log_to_copy)
             || self.backup_status().is_some_and(|status| (status.splits as usize) < self.directory.rows().splits.len())
+    }
+
+    /// Returns whether this node has a reason of its own for a copy ahead of schedule.
+    pub(crate) fn wants_early_copy(&self) -> bool {
+        let wanted_after = *self.backup_wanted_after.lock();
+        self.groups.has_much_log_to_copy() || self.backup_status().is_some_and(|own| Some(own.time) <= wanted_after)
+    }
+
+    /// Has the log copied ahead of schedule, until the backup is past `time`.
+    pub(crate) fn want_backup_after(&self, time: i64) {
+        let mut wanted_after = self.backup_wanted_after.lock();
+        *wanted_after = Some(time).max(*wanted_after);
     }
 
     pub fn backup_status(&self) -> Option<BackupStatus> {

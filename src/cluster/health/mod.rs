@@ -9,6 +9,7 @@
 //!   fitness, every second ─► a node that cannot do its work gives up its shards
 //!   damage, at a scrub or after an upgrade ─► a node with a damaged file stops
 //!   replaced, removed ─► alarms for entries that may have been acknowledged, and that the cluster lacks
+//!   lacking: which nodes or backups lack an entry that must outlast a recovery
 //!   status, problems, survival: what operators see            liveness: what "up" and "up to date" mean
 //! ```
 
@@ -16,6 +17,7 @@ pub(crate) mod alarms;
 pub(crate) mod damage;
 mod divergence;
 mod fitness;
+mod lacking;
 pub(crate) mod links;
 pub(crate) mod liveness;
 mod monitor;

@@ -90,7 +90,7 @@ impl Server {
             format: Format::NEWEST.number(),
             disk_free_bytes: self.groups.disk_free_bytes(),
             disk_reserve_bytes: self.groups.resources().config.disk_reserve_bytes,
-            has_much_log_to_copy: self.groups.has_much_log_to_copy(),
+            has_much_log_to_copy: self.wants_early_copy(),
             log_sync_micros: micros(self.groups.log_sync_time()),
             round_trips: self.directory.peers.nodes().into_iter().filter_map(round_trip).collect(),
             backup: self.backup_status(),

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{bail, ensure, Context};
-use futures::{Stream, StreamExt, TryStreamExt};
+use futures::{FutureExt, Stream, StreamExt, TryStreamExt};
 use proto::everstep::migration::v1::op::Kind;
 use proto::everstep::migration::v1::{CopiedRun, FinishImport};
 use proto::temporal::api::common::v1::WorkflowExecution;
@@ -64,7 +64,7 @@ pub async fn finish(migration: &Arc<Migration>, concessions: Concessions) -> any
     };
     let unknown = || format!("the import is finished, so {target} may be serving, but the hand-over is not confirmed");
     complete(migration, epoch, &mut report).await.with_context(unknown)?;
-    if is_recovered_since_finish(target).await? {
+    if is_recovered_since_finish(target).await.with_context(unknown)? {
         bail!("the import is finished, but {target} may have lost some of it in a recovery: run `verify`");
     }
     report.count("seconds", started.elapsed().as_secs_f64().ceil() as i64);
@@ -96,7 +96,7 @@ async fn complete(migration: &Migration, epoch: i64, report: &mut Report) -> any
 /// Returns whether the target's shards may have fallen back to older copies since the last pass.
 pub async fn is_recovered_since_finish(target: &Server) -> anyhow::Result<bool> {
     let answer = target.migration().await?;
-    Ok(answer.namespace.is_some_and(|row| answer.lost_at > row.import_cut))
+    Ok(answer.namespace.is_some_and(|row| answer.lost_at > Some(row.import_cut)))
 }
 
 /// Makes the last pass and finishes the import. Returns its epoch, or `None` if something is refused.
@@ -106,8 +106,10 @@ async fn hand_over(
     concessions: Concessions,
     report: &mut Report,
 ) -> anyhow::Result<Option<i64>> {
-    let (began, target) = (now(), &migration.target);
     require_movable(migration, standing).await?;
+    owner::await_all_copies(&migration.source, concessions).await?;
+    let (began, target) = (now(), &migration.target);
+    let lost_at = target.migration().await?.lost_at;
     let epoch = begin(migration).await?.import_epoch;
     let own = claim(target, epoch, 0).await?;
     // Nothing can use a sealed source, but requests that were under way may end after `began`.
@@ -115,7 +117,7 @@ async fn hand_over(
     let copier = copier(migration, Some(epoch), Some(quiet_since)).await?;
     let prepared = async {
         let may_finish = prepare(&copier, concessions, report).await?;
-        let is_whole = target.migration().await?.lost_at <= began;
+        let is_whole = target.migration().await?.lost_at == lost_at;
         ensure!(is_whole, "{target} has had a recovery or a resync meanwhile, and may lack copies: run `finish` again");
         Ok(may_finish)
     };
@@ -154,7 +156,7 @@ async fn prepare(copier: &Arc<Copier>, concessions: Concessions, report: &mut Re
     let mut before_pause = Report::default();
     let quiet_until = Instant::now() + QUIET_TIME;
     if let Some(watch) = &mut watch {
-        rewind::remove_lost(copier, report).await?;
+        rewind::remove_lost(copier, copier.checked_until(), report).await?;
         match owner::record_successor(source, copier.epoch.unwrap_or_default()).await {
             Err(failed) if failed.is_not_offered() => {
                 report.note(format!("nothing keeps another cluster from importing the namespace too: {failed}"))
@@ -169,8 +171,8 @@ async fn prepare(copier: &Arc<Copier>, concessions: Concessions, report: &mut Re
         sleep_until(quiet_until).await;
     } else {
         owner::seal(source, copier.epoch.unwrap_or_default(), false).await?;
-        let (rewound, ()) = tokio::join!(rewind::remove_lost(copier, report), sleep(SEALING_TIME));
-        rewound?;
+        let rewound = rewind::remove_lost(copier, copier.checked_until(), report);
+        tokio::try_join!(rewound, owner::await_all_copies(source, concessions), sleep(SEALING_TIME).map(Ok))?;
         before_pause = given_up::before_pause(migration).await?;
         if before_pause.problem_count > 0 && !concessions.leave_refused {
             given_up::add_to(report, before_pause.problems);
@@ -191,6 +193,9 @@ async fn prepare(copier: &Arc<Copier>, concessions: Concessions, report: &mut Re
             watch.require_none(&found.queues).await?;
         }
         watch.require_no_overlap(&found.queues.activities)?;
+        // Temporal does not tell of a restore, which also undoes what this command has paused and closed.
+        let has_lost = rewind::remove_lost(copier, copier.quiet_since.unwrap_or_default(), report).await?;
+        ensure!(!has_lost, "{source} has lost or deleted events meanwhile, as in a restore: run `finish` again");
     }
     given_up::add_to(report, before_pause.problems);
     let Found { mut names, queues, refused_closed, .. } = found;

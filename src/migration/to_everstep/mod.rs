@@ -126,8 +126,8 @@ async fn copier(
     config.frontend.message_bytes_max =
         Some(answer.message_bytes_max as usize).filter(|max| *max > 0).unwrap_or(usize::MAX);
     let recorded = answer.namespace.and_then(|row| row.migration).unwrap_or_default().copied_until;
-    // A target that has lost entries may have lost any copy.
-    let copied_until = if recorded < answer.lost_at { 0 } else { recorded };
+    // A target that has lost entries may have lost any copy. Version 0.3.0 does not tell whether it has.
+    let copied_until = if recorded < answer.lost_at.unwrap_or(i64::MAX) { 0 } else { recorded };
     let namespace = NamespaceMetadata {
         id: migration.namespace_id().into(),
         name: migration.source.namespace.clone(),
@@ -202,7 +202,7 @@ pub(super) async fn copy(migration: &Arc<Migration>) -> anyhow::Result<Report> {
     let (began, epoch) = (now(), begin(migration).await?.import_epoch);
     let (copier, mut report) = (copier(migration, Some(epoch), None).await?, Report::default());
     settings::copy_search_attributes(migration, &Names::default(), &mut report).await?;
-    rewind::remove_lost(&copier, &mut report).await?;
+    rewind::remove_lost(&copier, copier.checked_until(), &mut report).await?;
     let mut found = copy_runs(&copier, "copied", &mut report).await?;
     copy_the_rest(&copier, &mut found, &mut report).await?;
     remove_deleted(&copier, &mut report).await?;

@@ -1,12 +1,13 @@
 //! Deletes the copies that have events which the source has lost, as after a restore from a backup.
 //!
 //! Such a source may have written other events since, up to the same length, so lengths do not tell. But it has lost
-//! exactly what came after one moment. So the copies are checked newest first, until one has a last event that the
-//! source still has. Usually that is the first. Only in a recovered Everstep cluster does each shard fall back to a
-//! moment of its own, so then all copies are checked.
+//! exactly what lay between two moments. A command that has run through the restore may have copied later events, so all
+//! copies are checked that have changed since the last check. The older ones are checked newest first, until one has a last
+//! event that the source still has. Usually that is the first. Only in a recovered Everstep cluster does each shard fall back
+//! to a moment of its own, so then all copies are checked.
 
 use std::collections::BTreeSet;
-use std::pin::pin;
+use std::future::ready;
 use std::sync::Arc;
 
 use futures::{Stream, StreamExt, TryStreamExt};
@@ -16,7 +17,7 @@ use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use super::run::Copier;
 use crate::progress::Progress;
 use crate::report::Report;
-use crate::{runs, time_of};
+use crate::{rfc3339, runs, time_of};
 
 /// Number of the newest copies that are looked up at a time.
 const BATCH: usize = 1000;
@@ -31,37 +32,54 @@ enum AtSource {
     Lost,
 }
 
-pub async fn remove_lost(copier: &Arc<Copier>, report: &mut Report) -> anyhow::Result<()> {
+/// Returns whether a copy was deleted. The source has lost nothing before the time `checked_until` that is not deleted already.
+pub async fn remove_lost(copier: &Arc<Copier>, checked_until: i64, report: &mut Report) -> anyhow::Result<bool> {
     let source = &copier.migration.source;
-    if source.is_everstep() && source.migration().await?.lost_at > copier.copied_until {
-        return check_all(copier, report).await;
-    }
+    let is_recovered = source.is_everstep() && source.may_have_lost_at().await? > copier.copied_until;
+    let (checked_until, mut removed) = (if is_recovered { 0 } else { checked_until }, 0);
     loop {
-        let mut has_removed = false;
-        for last in newest(copier).await?.into_iter().rev() {
+        let (before, (later, older)) = (removed, check_later(copier, checked_until, report).await?);
+        removed += later;
+        for last in older.into_iter().rev() {
             match check(copier, last).await? {
-                AtSource::Same => return Ok(()),
-                found => has_removed |= report_removal(found, report),
+                AtSource::Same => return Ok(removed > 0),
+                found => removed += usize::from(report_removal(found, report)),
             }
         }
-        if !has_removed {
-            return Ok(());
+        if removed == before + later {
+            return Ok(removed > 0);
         }
     }
 }
 
-async fn check_all(copier: &Arc<Copier>, report: &mut Report) -> anyhow::Result<()> {
-    let target = &copier.migration.target;
-    let mut progress = Progress::new("looked for lost events among", target.count_runs("").await?);
-    let mut checked = runs::in_parallel(last_events(copier, runs::listed(target, "")), |last| {
+/// Checks the copies whose last event is later than `time`. Returns how many it has deleted, and the newest of the others.
+async fn check_later(
+    copier: &Arc<Copier>,
+    time: i64,
+    report: &mut Report,
+) -> anyhow::Result<(usize, BTreeSet<LastEvent>)> {
+    let (target, mut older, mut removed) = (&copier.migration.target, BTreeSet::new(), 0);
+    let [closed_later, closed_before] = [">", "<="].map(|relation| format!("CloseTime {relation} '{}'", rfc3339(time)));
+    // Closed runs are listed newest first.
+    let closed = runs::listed(target, &closed_later).chain(runs::listed(target, &closed_before).take(BATCH));
+    let all = last_events(copier, runs::listed(target, target.open_runs_query().await?).chain(closed));
+    let later = all.try_filter(|last| {
+        if last.0 <= time && older.insert(last.clone()) && older.len() > BATCH {
+            older.pop_first();
+        }
+        ready(last.0 > time)
+    });
+    let mut checked = runs::in_parallel(later, |last| {
         let copier = copier.clone();
         async move { check(&copier, last).await }
     });
+    let mut progress = Progress::without_total("looked for lost events among", "runs");
     while let Some(found) = checked.try_next().await? {
         progress.advance();
-        report_removal(found, report);
+        removed += usize::from(report_removal(found, report));
     }
-    Ok(())
+    drop(checked);
+    Ok((removed, older))
 }
 
 /// Deletes a copy unless the source has its last event, or cannot tell.
@@ -92,22 +110,6 @@ fn report_removal(found: AtSource, report: &mut Report) -> bool {
         AtSource::Lost => report.note("the source has lost events since the last copy, so their runs were read anew"),
     }
     true
-}
-
-/// Returns the copies with the newest last events.
-async fn newest(copier: &Copier) -> anyhow::Result<BTreeSet<LastEvent>> {
-    let target = &copier.migration.target;
-    // Closed runs are listed newest first.
-    let closed = runs::listed(target, "CloseTime IS NOT NULL").take(BATCH);
-    let all = runs::listed(target, target.open_runs_query().await?).chain(closed);
-    let (mut all, mut newest) = (pin!(last_events(copier, all)), BTreeSet::new());
-    while let Some(last) = all.try_next().await? {
-        newest.insert(last);
-        if newest.len() > BATCH {
-            newest.pop_first();
-        }
-    }
-    Ok(newest)
 }
 
 fn last_events<'s>(

@@ -104,6 +104,11 @@ impl Copier {
         self.copied_until + super::CLOSED_LAG_MAX
     }
 
+    /// Returns the time before which no restore of the source can have gone unnoticed. The import began at its epoch.
+    pub fn checked_until(&self) -> i64 {
+        self.followed_until().max(self.epoch.unwrap_or_default())
+    }
+
     /// Reads a run, and sends the target what its copy `known` lacks. Without a run id, takes the latest run.
     pub async fn run(&self, run: &WorkflowExecution, known: Option<CopiedRun>) -> anyhow::Result<Outcome> {
         let (began, mut is_open) = (Instant::now(), true);

@@ -306,11 +306,12 @@ async fn prepare(
     refuse_overlap(overlapping, concessions)?;
     crate::dropped::report(migration, &Default::default(), &Default::default(), report).await?;
     deployments::register_versions(migration, report).await?;
+    owner::await_all_copies(source, concessions).await?;
     owner::seal(source, successor, false).await?;
     if !pause_schedules(migration, concessions, report).await? {
         return Ok(None);
     }
-    sleep(SEALING_TIME).await;
+    tokio::join!(owner::await_all_copies(source, concessions), sleep(SEALING_TIME)).0?;
     let survey = survey::settled_runs(migration, wait, report).await?;
     if let Some(first) = survey.first_running.as_ref().filter(|_| !concessions.restart_activities) {
         bail!(

@@ -158,6 +158,13 @@ fn a_recovered_system_shard_completes_a_deletion() {
 }
 
 #[test]
+fn the_seal_of_an_export_outlasts_a_recovery_and_a_restore() {
+    for seed in ["1000637", "1000647", "1000657"] {
+        passes(&[seed], "faults");
+    }
+}
+
+#[test]
 fn a_second_recovery_does_not_run_beside_the_first() {
     for seed in (1_000_827..=1_000_857).step_by(10).chain([1_000_937, 1_000_957, 1_000_967]) {
         passes(&[&seed.to_string()], "faults");

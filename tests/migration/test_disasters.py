@@ -1,0 +1,234 @@
+"""A side of a migration is restored or recovered, or loses a node."""
+
+import asyncio
+import contextlib
+import json
+import os
+import shutil
+import signal
+import sqlite3
+import subprocess
+import tarfile
+
+import pytest
+from older import Older
+from servers import EVERSTEP, ROOT, Commands, Everstep, Temporal, eventually
+from temporalio.api.workflowservice.v1 import SignalWorkflowExecutionRequest
+from temporalio.client import Client
+from temporalio.service import RPCError
+
+
+def test_a_restored_source_is_read_anew_although_its_history_is_as_long_as_the_copy(tmp_path):
+    with Everstep(tmp_path / "source", "--namespace", "n") as source, Everstep(tmp_path / "target") as target:
+        commands = Commands(source, target, "n")
+        for name in ("open", "closed"):
+            source.cli(f"workflow start -n n --type Open --task-queue q --workflow-id {name}")
+        source.concurrency("set -n n -t q --workflow-type Open --per-key 1 --key acme=2")
+        charge = "-n n --activity-id charge"
+        start = f"activity start {charge} --type Charge --task-queue q --start-to-close-timeout 1h"
+        source.cli(start)
+        source.stop()
+        shutil.copytree(source.folder / "db", tmp_path / "backup")
+        source.restart()
+        source.cli("workflow terminate -n n --workflow-id closed")
+        source.cli("workflow signal -n n --workflow-id open --name old")
+        source.cli("workflow start -n n --type Open --task-queue q --workflow-id lost")
+        source.cli(f"activity terminate {charge}")
+        source.cli(start)
+        asyncio.run(commands.run("export copy"))
+        source.stop()
+        shutil.rmtree(source.folder / "db")
+        (tmp_path / "backup").rename(source.folder / "db")
+        source.restart()
+        source.cli("workflow signal -n n --workflow-id open --name new")
+
+        assert "has lost events" in asyncio.run(commands.run("export finish"))["notes"][0]
+        assert asyncio.run(commands.run("export verify"))["counts"]["equal_runs"] == 2
+        assert "Running" in target.cli(f"activity describe {charge}")
+        (limit,) = target.concurrency("show -n n -t q")["limits"]
+        assert (limit["per_key"], limit["keys"], limit["waiting"]) == (1, {"acme": 2}, 2)
+        assert '"signalName": "new"' in target.cli("workflow show -n n --workflow-id open --output json")
+        assert "Total: 2" in target.cli("""workflow count -n n --query 'ExecutionStatus = "Running"'""")
+
+
+def test_after_a_loss_of_entries_no_copy_is_trusted(tmp_path):
+    with Everstep(tmp_path / "source", "--namespace", "n") as source, Everstep(tmp_path / "target") as target:
+        commands = Commands(source, target, "n")
+        for name in ("deleted", "newest"):
+            source.cli(f"workflow start -n n --type Open --task-queue q --workflow-id {name}")
+            source.cli(f"workflow terminate -n n --workflow-id {name}")
+        asyncio.run(commands.run("export copy"))
+        # The source still has the newest event, so only a comparison of all copies finds the older one.
+        source.cli("workflow delete -n n --workflow-id deleted")
+        source.resync()
+        assert asyncio.run(commands.run("export finish"))["counts"]["runs_deleted_at_the_source"] == 1
+        asyncio.run(commands.run("export verify"))
+
+        target.resync()
+        (problem,) = asyncio.run(commands.run("export verify", code=1))["problems"]
+        assert "recovery or a resync" in problem["reason"]
+        assert "may have lost" in asyncio.run(commands.run("export finish", code=1))
+
+
+def test_finish_hands_nothing_over_to_a_target_that_may_have_lost_its_copies(tmp_path):
+    async def interrupted_finish(action):
+        """Returns the error of a `finish` that is stopped for the action, once it has sealed the source."""
+        service = (await Client.connect(source.address)).workflow_service
+        more = SignalWorkflowExecutionRequest(
+            namespace="n", workflow_execution={"workflow_id": "open"}, signal_name="s"
+        )
+        process = await commands.start("export finish", "--rate", 10)
+        with pytest.raises(RPCError, match="is sealed"):
+            while process.returncode is None:
+                await service.signal_workflow_execution(more)
+                await asyncio.sleep(0.1)
+        process.send_signal(signal.SIGSTOP)
+        try:
+            action()
+        finally:
+            process.send_signal(signal.SIGCONT)
+        _, errors = await process.communicate()
+        assert process.returncode == 1
+        return errors.decode()
+
+    def back_up_and_restore():
+        subprocess.run([EVERSTEP, "backup", "create", *storage, "--address", target.nodes()[0]["peer"]], check=True)
+        target.restore("first", tmp_path / "backup")
+
+    with Everstep(tmp_path / "source", "--namespace", "n") as source, Everstep(tmp_path / "target") as target:
+        commands, storage = Commands(source, target, "n"), ["--storage", tmp_path / "backup"]
+        source.cli("workflow start -n n --type Open --task-queue q --workflow-id open")
+        assert "a resync meanwhile" in asyncio.run(interrupted_finish(target.resync))
+        assert "has been restored" in asyncio.run(interrupted_finish(back_up_and_restore))
+        asyncio.run(commands.run("export finish"))
+
+        # The target loses the hand-over, which the source remembers.
+        target.restore("second", tmp_path / "backup")
+        assert "has made the cut" in asyncio.run(commands.run("export undo", "--yes", code=1))
+        assert "It has the work" in asyncio.run(commands.run("export finish"))["result"]
+        asyncio.run(commands.run("export verify"))
+
+
+class Interrupted(Older):
+    """Runs an action before the next list of open workflows, which follows a command's search for lost events."""
+
+    action = None
+
+    def relay(self, path, request, call):
+        if path.endswith("ListOpenWorkflowExecutions") and (action := self.action):
+            self.action = None
+            action()
+        return super().relay(path, request, call)
+
+
+def copy_database(source, target):
+    with contextlib.closing(sqlite3.connect(source)) as read, contextlib.closing(sqlite3.connect(target)) as written:
+        read.backup(written)
+
+
+def test_temporal_is_restored_while_a_command_runs(tmp_path):
+    def restore_and_signal():
+        temporal.stop()
+        copy_database(tmp_path / "backup", temporal.database)
+        temporal.restart()
+        temporal.cli("workflow signal -n n --workflow-id open --name newest")
+
+    async def lists(count, status):
+        client = await Client.connect(temporal.address, namespace="n")
+
+        async def has_them():
+            return (await client.count_workflows(f"ExecutionStatus = '{status}'")).count == count
+
+        await eventually(has_them)
+
+    async def copy_an_end_that_will_be_lost():
+        temporal.cli("workflow terminate -n n --workflow-id closed")
+        await lists(1, "Terminated")
+        await commands.run("import copy")
+        relay.action = restore_and_signal
+
+    async def move():
+        await lists(2, "Running")
+        copy_database(temporal.database, tmp_path / "backup")
+        await copy_an_end_that_will_be_lost()
+        await commands.run("import copy")
+        assert "has lost events" in str(await commands.run("import copy"))
+
+        await copy_an_end_that_will_be_lost()
+        assert "as in a restore" in await commands.run("import finish", code=1)
+        await commands.run("import finish")
+        assert (await commands.run("import verify"))["counts"]["equal_runs"] == 2
+        assert "Total: 2" in target.cli("""workflow count -n n --query 'ExecutionStatus = "Running"'""")
+
+    with (
+        Temporal(tmp_path / "temporal", "--namespace", "n") as temporal,
+        Interrupted(temporal) as relay,
+        Everstep(tmp_path / "target") as target,
+    ):
+        commands = Commands(target, relay, "n")
+        for name in ("open", "closed"):
+            temporal.cli(f"workflow start -n n --type Open --task-queue q --workflow-id {name}")
+        asyncio.run(move())
+
+
+def test_a_node_that_would_miss_the_seal_stops_an_export(tmp_path):
+    async def refused(other):
+        assert "cannot reach node 3" in await Commands(source, other, "n").run("export finish", code=1)
+
+    async def export():
+        await asyncio.gather(refused(temporal), refused(target))
+        source.cli("workflow start -n n --type Open --task-queue q --workflow-id open")
+        await Commands(source, target, "n").run("export finish", "--allow-partial-seal")
+
+    with (
+        Everstep(tmp_path / "source", "--namespace", "n", nodes=3) as source,
+        Everstep(tmp_path / "target") as target,
+        Temporal(tmp_path / "temporal", can_import=True) as temporal,
+    ):
+        node = source.nodes()[2]
+        source.address = source.nodes()[0]["api"]
+        os.kill(node["pid"], signal.SIGSTOP)
+        try:
+            asyncio.run(export())
+        finally:
+            os.kill(node["pid"], signal.SIGCONT)
+
+
+def test_a_restore_to_an_earlier_moment_seals_what_was_exported_later(tmp_path):
+    def backup(*words):
+        arguments = [EVERSTEP, "backup", *words, "--storage", tmp_path / "backup", "--json"]
+        return json.loads(subprocess.check_output(arguments))
+
+    start = "workflow start --type Open --task-queue q -n"
+    with (
+        Everstep(tmp_path / "source", "--namespace", "gone", "--namespace", "back") as source,
+        Everstep(tmp_path / "target") as target,
+    ):
+        create = ["create", "--address", source.nodes()[0]["peer"]]
+        moment = backup(*create)["moment"]
+        for name in ("gone", "back"):
+            asyncio.run(Commands(source, target, name).run("export finish"))
+        asyncio.run(Commands(source, target, "back").run("export undo", "--force", "--yes"))
+        backup(*create)
+        restored = source.restore("restored", tmp_path / "backup", "--to", moment)
+        assert restored["exported_later"] == ["gone"]
+        source.cli(f"{start} back")
+        asyncio.run(Commands(source, target, "gone").run("export verify"))
+        asyncio.run(Commands(source, target, "gone").run("export undo", "--force", "--yes"))
+        source.cli(f"{start} gone")
+
+
+def test_a_resync_leaves_format_3_only_for_an_imported_namespace(tmp_path):
+    with Everstep(tmp_path / "source", "--namespace", "n") as source, Everstep(tmp_path / "target") as target:
+        target.stop()
+        shutil.rmtree(target.folder / "db")
+        with tarfile.open(ROOT / "tests/formats/format-3.tar.xz") as released:
+            released.extraction_filter = getattr(tarfile, "data_filter", None)
+            released.extractall(tmp_path)
+        (tmp_path / "data").rename(target.folder / "db")
+        target.restart()
+        target.resync()
+        asyncio.run(Commands(source, target, "n").run("export finish"))
+        assert target.status()["format"] == 3
+        target.resync()
+        assert target.status()["format"] == 4

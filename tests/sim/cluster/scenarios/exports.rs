@@ -1,0 +1,75 @@
+//! The seal of an export outlasts a disaster that follows at once.
+
+use everstep_backup::RestoreOptions;
+use proto::everstep::migration::v1::{op, Op, Seal};
+use proto::everstep::migration_service::v1::migration_service_client::MigrationServiceClient;
+use proto::everstep::migration_service::v1::{ChangeMigrationRequest, GetMigrationRequest};
+
+use super::failover;
+use super::mishaps::backup_catches_up;
+use super::recoveries::recover_alone;
+use crate::faults::{self, BucketFault, Fault};
+use crate::load;
+use crate::operator::{bring_up, channel, eventually, seconds, within};
+use crate::site::{Site, API_PORT};
+use crate::workers::{client, NAMESPACE};
+use crate::world::require;
+
+async fn lacking() -> Result<Vec<String>, String> {
+    let request = GetMigrationRequest { namespace: NAMESPACE.into(), with_lacking: true, ..Default::default() };
+    let answer = within(30, MigrationServiceClient::new(channel(2, API_PORT)).get_migration(request)).await;
+    answer.map(|answer| answer.lacking).map_err(|error| error.to_string())
+}
+
+/// Seals the namespace during faults that keep the seal from `missing`, and cuts the power as soon as it has arrived there.
+async fn seal_and_power_off(faults: Vec<Fault>, missing: &str) {
+    faults::inject(faults).await;
+    seconds(5).await;
+    let op = Some(Op { kind: Some(op::Kind::Seal(Seal { successor: 1, cut: false })), ..Default::default() });
+    let seal = ChangeMigrationRequest { namespace: NAMESPACE.into(), op, ..Default::default() };
+    within(30, MigrationServiceClient::new(channel(2, API_PORT)).change_migration(seal))
+        .await
+        .expect("a majority works");
+    let named = lacking().await.expect("a majority works");
+    require(named == [missing], "safety", || format!("{missing} lacks the seal, but the answer names {named:?}"));
+    faults::heal();
+    eventually(30, "progress", async || {
+        let named = lacking().await?;
+        named.is_empty().then_some(()).ok_or_else(|| format!("the seal does not reach {named:?}"))
+    })
+    .await;
+    faults::inject([1, 2, 3].map(Fault::PoweredOff)).await;
+    seconds(10).await;
+}
+
+async fn require_sealed(node: u64) {
+    let refusal = eventually(60, "progress", async || match load::start_order(client(node), "late", "nobody").await {
+        Err(error) if !format!("{error:?}").contains("sealed for an export") => Err(format!("{error:?}")),
+        other => Ok(other),
+    });
+    require(refusal.await.is_err(), "safety", || "an exported namespace accepts writes again".into());
+}
+
+pub async fn seal_outlasts_a_recovery() {
+    let mut site = Site::new(1..=3, None);
+    bring_up(&site).await;
+    seal_and_power_off(vec![Fault::Paused(3)], "node 3").await;
+    faults::heal();
+    site.nodes = vec![3];
+    site.forget_founders();
+    recover_alone(&site, 3);
+    site.start_all().await;
+    require_sealed(3).await;
+}
+
+/// The log is copied too rarely for the wait, unless the seal brings that forward.
+pub async fn seal_outlasts_a_restore(to_an_earlier_moment: bool) {
+    let site = Site::new(1..=3, Some(100));
+    bring_up(&site).await;
+    backup_catches_up().await;
+    let stored = everstep_backup::select(&failover::storage(), None).await.expect("the bucket works");
+    let moment = stored.latest().filter(|_| to_an_earlier_moment);
+    seal_and_power_off([1, 2, 3].map(|node| Fault::Bucket(node, BucketFault::Refuses)).into(), "the backup").await;
+    failover::restore_with(&Site::new(101..=101, None), RestoreOptions { moment, ..Default::default() }).await;
+    require_sealed(101).await;
+}
