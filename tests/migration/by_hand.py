@@ -20,23 +20,8 @@ COMPLETE = Command(
 )
 
 
-async def await_backlog(client, queue, kind):
-    """Temporal loses a task whose start takes a second if a poll was waiting for it, but not one from the backlog."""
-    request = DescribeTaskQueueRequest(
-        namespace=client.namespace,
-        task_queue=TaskQueue(name=queue),
-        task_queue_type=kind,
-        include_task_queue_status=True,
-    )
-
-    async def has_a_task():
-        return (await client.workflow_service.describe_task_queue(request)).task_queue_status.backlog_count_hint
-
-    await eventually(has_a_task, POLLS_MAX * POLL_TIMEOUT.seconds)
-
-
 async def take(poll, request):
-    """Polls again as a worker does, because Temporal tells a waiting poll nothing of a new rate limit."""
+    """Polls again as a worker does, because Temporal can leave a poll empty although a task waits."""
     for _ in range(POLLS_MAX):
         if (task := await poll(request, timeout=POLL_TIMEOUT)).task_token:
             return task
@@ -46,7 +31,6 @@ async def take(poll, request):
 async def run_task(client, queue, *commands, identity="me"):
     """Temporal does not list a poller without an identity, so `finish` does not wait for it."""
     poll = PollWorkflowTaskQueueRequest(namespace=client.namespace, task_queue=TaskQueue(name=queue), identity=identity)
-    await await_backlog(client, queue, "TASK_QUEUE_TYPE_WORKFLOW")
     task = await take(client.workflow_service.poll_workflow_task_queue, poll)
     answer = RespondWorkflowTaskCompletedRequest(
         namespace=client.namespace, task_token=task.task_token, commands=commands
@@ -56,7 +40,18 @@ async def run_task(client, queue, *commands, identity="me"):
 
 
 async def take_activity(client, queue):
-    await await_backlog(client, queue, "TASK_QUEUE_TYPE_ACTIVITY")
+    """Temporal loses a task whose start takes a second if a poll was waiting for it, but not one from the backlog."""
+    request = DescribeTaskQueueRequest(
+        namespace=client.namespace,
+        task_queue=TaskQueue(name=queue),
+        task_queue_type="TASK_QUEUE_TYPE_ACTIVITY",
+        include_task_queue_status=True,
+    )
+
+    async def has_a_backlog():
+        return (await client.workflow_service.describe_task_queue(request)).task_queue_status.backlog_count_hint
+
+    await eventually(has_a_backlog, POLLS_MAX * POLL_TIMEOUT.seconds)
     return await poll_activity(client, queue)
 
 

@@ -58,7 +58,7 @@ class Server(contextlib.AbstractContextManager):
 
 
 class Temporal(Server):
-    """By default tasks go only to a queue's root partition, because `by_hand` needs them in its backlog."""
+    """By default tasks go only to a queue's root partition, because `take_activity` needs them in its backlog."""
 
     def __init__(self, folder, *flags, can_import=False, partitions=1):
         super().__init__(folder)

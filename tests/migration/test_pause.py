@@ -313,7 +313,6 @@ async def an_update_during_the_pause_loses_no_time(source, commands):
 
 def test_an_import_neither_doubles_nor_loses_activities_or_times(tmp_path):
     cases = [
-        a_worker_that_was_only_busy_gets_no_moved_activity,
         a_closed_queue_keeps_its_own_limit,
         a_refused_finish_leaves_a_buffer_of_one_movable,
         a_stopped_workflow_worker_does_not_vouch_for_its_process,
@@ -335,12 +334,21 @@ def test_an_import_neither_doubles_nor_loses_activities_or_times(tmp_path):
         an_update_during_the_pause_loses_no_time,
     ]
     of_old = [an_old_source_needs_the_operators_word]
+    of_partitions = [a_worker_that_was_only_busy_gets_no_moved_activity]
+
+    async def run_all():
+        await asyncio.gather(
+            run_at_once(temporal, cluster, {temporal: cases, older: of_old}),
+            run_at_once(partitioned, cluster, {partitioned: of_partitions}),
+        )
+
     with (
         Temporal(tmp_path / "t", *namespaces(cases + of_old)) as temporal,
+        Temporal(tmp_path / "p", *namespaces(of_partitions), partitions=4) as partitioned,
         Everstep(tmp_path / "e") as cluster,
         Older(temporal) as older,
     ):
-        asyncio.run(run_at_once(temporal, cluster, {temporal: cases, older: of_old}))
+        asyncio.run(run_all())
 
 
 async def create_schedule(source, name, overlap, every, **spec):
