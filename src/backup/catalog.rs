@@ -225,7 +225,7 @@ async fn list_shard(storage: &Storage, folder: &str) -> anyhow::Result<ShardObje
 }
 
 /// Returns the UUIDs of the clusters in a backup storage. Folders with other names are ignored.
-async fn uuids(storage: &Storage) -> anyhow::Result<Vec<String>> {
+pub(super) async fn uuids(storage: &Storage) -> anyhow::Result<Vec<String>> {
     let mut folders = storage.folders().await?;
     folders.retain(|folder| uuid::Uuid::try_parse(folder).is_ok());
     folders.sort();

@@ -47,6 +47,7 @@ pub use catalog::{select, stored_clusters, Problem, StoredCluster};
 pub use copies::{Copies, Gap};
 pub use encryption::{open, open_existing, source_keys, Storages};
 pub use everstep_objectstore::{Keys, Storage};
+pub use later_exports::LaterExports;
 pub use prune::{delete, prune, Pruned};
 pub use ranges::{format_time, TimeRange};
 pub use restore::{describe_successor, restore, RestoreOptions, Restored};

@@ -153,12 +153,13 @@ impl Promote {
                     "No lease is known to stop the primary. If it is silent, the promotion needs --fenced."
                 }
                 _ => {
-                    "No lease stops the primary, so continue only if it is STOPPED.\n\
+                    "This promotion waits for no lease, so continue only if the primary is STOPPED.\n\
                      If it runs, and it or this standby is cut off from the storage, BOTH clusters write."
                 }
             };
             self.confirm.ask(&format!(
                 "{state}The primary's later writes may be lost. Their activities may run again, and their workflows are unknown here.\n\
+                 A namespace whose export is among them is open here again.\n\
                  A primary that still runs will be SEALED, and accept no more writes: do not use this for a drill.\n\
                  {fencing}\n"
             ))?;

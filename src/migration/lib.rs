@@ -16,6 +16,7 @@ mod callbacks;
 mod concurrency;
 mod decoded_payloads;
 mod dropped;
+mod durable;
 mod endpoints;
 mod events;
 mod fence;
@@ -106,10 +107,14 @@ impl Migration {
     /// Reads the source, and reports what would be moved and what would be refused.
     #[boxed(?Send)]
     pub async fn check(self: &Arc<Self>) -> anyhow::Result<Report> {
-        match self.target.is_everstep() {
-            true => to_everstep::check(self).await,
-            false => to_temporal::check(self).await,
+        let mut report = match self.target.is_everstep() {
+            true => to_everstep::check(self).await?,
+            false => to_temporal::check(self).await?,
+        };
+        if let Some(obstacle) = durable::present_obstacle(&self.source).await? {
+            report.note(format!("{obstacle}, so `finish` would need --allow-partial-seal"));
         }
+        Ok(report)
     }
 
     /// Copies what can be copied while the source serves.

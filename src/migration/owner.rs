@@ -4,27 +4,19 @@
 //! the namespace's data. Only that copy's `undo` reopens the source.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use anyhow::{ensure, Context};
 use proto::everstep::migration::v1::{op::Kind, Seal, Unseal};
 use proto::temporal::api::namespace::v1::UpdateNamespaceInfo;
 use proto::temporal::api::workflowservice::v1::UpdateNamespaceRequest;
 use statemachine::state::migration::Stage;
-use tokio::time::{sleep, Instant};
 
 use super::server::{Failed, Server};
-use super::{fence, schedules, Concessions, Migration};
+use super::{fence, schedules, Migration};
 
 /// Prefix of the keys that migrations write into the data of Temporal's namespaces.
 pub const KEY_PREFIX: &str = "everstep-";
 const SUCCESSOR_KEY: &str = "everstep-successor";
-/// How long a node or a backup may take to catch up, as after a restart.
-const COPIES_WAIT: Duration = Duration::from_secs(30);
-const RETRY_DELAY: Duration = Duration::from_millis(500);
-const RISK: &str =
-    "or add --allow-partial-seal. A cluster that is recovered or restored without the seal serves the namespace \
-                    beside the target. Nothing was handed over";
 
 /// Returns the successor that the source has recorded.
 pub async fn successor(source: &Server) -> anyhow::Result<Option<i64>> {
@@ -77,30 +69,6 @@ pub async fn seal(source: &Server, successor: i64, cut: bool) -> anyhow::Result<
     Ok(sealed.migration.map_or(0, |migration| migration.cut_time))
 }
 
-/// Waits until every node and the continuous backup of an Everstep source have its namespace as it is now, so that no recovery or
-/// restore undoes a seal. Before the seal, this spares a pause that would be in vain.
-pub async fn await_all_copies(source: &Server, concessions: Concessions) -> anyhow::Result<()> {
-    let (until, mut is_noted) = (Instant::now() + COPIES_WAIT, false);
-    while source.is_everstep() && !concessions.allow_partial_seal {
-        let lacking = source.lacking().await?.with_context(|| {
-            format!("{source} runs version 0.3.0, which cannot tell whether the seal reaches all its nodes: upgrade it, {RISK}")
-        })?;
-        if lacking.is_empty() {
-            break;
-        }
-        let names = lacking.join(" and ");
-        ensure!(
-            Instant::now() < until,
-            "the seal cannot reach {names} of {source}: mend what `everstep cluster status` reports, {RISK}"
-        );
-        if !std::mem::replace(&mut is_noted, true) {
-            eprintln!("waiting for {names} of {source}");
-        }
-        sleep(RETRY_DELAY).await;
-    }
-    Ok(())
-}
-
 /// Records the successor of a Temporal namespace. Temporal cannot compare and set, so the importer reads it back after its
 /// last pass, which takes seconds.
 pub async fn record_successor(source: &Server, successor: i64) -> Result<(), Failed> {
@@ -139,7 +107,11 @@ pub async fn reopen_for_undo(migration: &Migration, own: i64) -> anyhow::Result<
 /// Lets a source serve again, whoever has taken over.
 pub async fn reopen_by_force(source: &Server) -> anyhow::Result<()> {
     if source.is_everstep() {
-        source.change_migration(Kind::Unseal(Unseal { successor: 0 })).await?;
+        let row = source.change_migration(Kind::Unseal(Unseal { successor: 0 })).await?;
+        ensure!(
+            row.migration.is_none(),
+            "{source} has only a copy of the namespace, from an unfinished import or from files"
+        );
     } else if successor(source).await?.is_some() {
         put_data(source, SUCCESSOR_KEY, String::new()).await.context("cannot forget the successor")?;
     }

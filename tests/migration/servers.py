@@ -92,6 +92,7 @@ class Everstep(Server):
         (self.folder / "log").write_text("")
         self.start(*self.command)
         self.await_log("Ready")
+        self.peer = self.nodes()[0]["peer"]
 
     def concurrency(self, line):
         arguments = [EVERSTEP, "concurrency", *shlex.split(line), "--address", self.address, "--json"]
@@ -101,14 +102,13 @@ class Everstep(Server):
         return json.loads((self.folder / "db/dev.json").read_text())["nodes"]
 
     def resync(self):
-        peer = self.nodes()[0]["peer"]
-        subprocess.run([EVERSTEP, "cluster", "resync", "--address", peer], timeout=PATIENCE, check=True)
+        subprocess.run([EVERSTEP, "cluster", "resync", "--address", self.peer], timeout=PATIENCE, check=True)
 
     def restore(self, name, storage, *flags):
         """Replaces the cluster by a restored node at the same address, and returns what the restore prints."""
         self.stop()
-        config = self.folder / f"{name}.toml"
-        listen = f'listen = {{ api = "{self.address}", peer = "127.0.0.1:{free_port()}" }}'
+        config, self.peer = self.folder / f"{name}.toml", f"127.0.0.1:{free_port()}"
+        listen = f'listen = {{ api = "{self.address}", peer = "{self.peer}" }}'
         config.write_text(f'data_dir = "{self.folder}/{name}"\n{listen}')
         arguments = [EVERSTEP, "backup", "restore", "--storage", storage, "--config", config, "--json", *flags]
         printed = subprocess.check_output(arguments, timeout=PATIENCE)
@@ -118,7 +118,7 @@ class Everstep(Server):
         return json.loads(printed)
 
     def status(self):
-        arguments = [EVERSTEP, "cluster", "status", "--json", "--address", self.nodes()[0]["peer"]]
+        arguments = [EVERSTEP, "cluster", "status", "--json", "--address", self.peer]
         return json.loads(subprocess.run(arguments, capture_output=True, timeout=PATIENCE, check=False).stdout)
 
     async def kill_leader(self):

@@ -18,6 +18,16 @@ from temporalio.client import Client
 from temporalio.service import RPCError
 
 
+def run(source, target, namespace, step, *flags, code=0):
+    return asyncio.run(Commands(source, target, namespace).run(f"export {step}", *flags, code=code))
+
+
+def back_up(cluster, storage):
+    """Returns the moment."""
+    arguments = [EVERSTEP, "backup", "create", "--storage", storage, "--address", cluster.peer, "--json"]
+    return json.loads(subprocess.check_output(arguments))["moment"]
+
+
 def test_a_restored_source_is_read_anew_although_its_history_is_as_long_as_the_copy(tmp_path):
     with Everstep(tmp_path / "source", "--namespace", "n") as source, Everstep(tmp_path / "target") as target:
         commands = Commands(source, target, "n")
@@ -92,18 +102,18 @@ def test_finish_hands_nothing_over_to_a_target_that_may_have_lost_its_copies(tmp
         return errors.decode()
 
     def back_up_and_restore():
-        subprocess.run([EVERSTEP, "backup", "create", *storage, "--address", target.nodes()[0]["peer"]], check=True)
-        target.restore("first", tmp_path / "backup")
+        back_up(target, storage)
+        target.restore("first", storage)
 
     with Everstep(tmp_path / "source", "--namespace", "n") as source, Everstep(tmp_path / "target") as target:
-        commands, storage = Commands(source, target, "n"), ["--storage", tmp_path / "backup"]
+        commands, storage = Commands(source, target, "n"), tmp_path / "backup"
         source.cli("workflow start -n n --type Open --task-queue q --workflow-id open")
         assert "a resync meanwhile" in asyncio.run(interrupted_finish(target.resync))
         assert "has been restored" in asyncio.run(interrupted_finish(back_up_and_restore))
         asyncio.run(commands.run("export finish"))
 
         # The target loses the hand-over, which the source remembers.
-        target.restore("second", tmp_path / "backup")
+        target.restore("second", storage)
         assert "has made the cut" in asyncio.run(commands.run("export undo", "--yes", code=1))
         assert "It has the work" in asyncio.run(commands.run("export finish"))["result"]
         asyncio.run(commands.run("export verify"))
@@ -173,12 +183,14 @@ def test_temporal_is_restored_while_a_command_runs(tmp_path):
 
 def test_a_node_that_would_miss_the_seal_stops_an_export(tmp_path):
     async def refused(other):
-        assert "cannot reach node 3" in await Commands(source, other, "n").run("export finish", code=1)
+        assert "cannot bring node 3" in await Commands(source, other, "n").run("export finish", code=1)
 
     async def export():
         await asyncio.gather(refused(temporal), refused(target))
         source.cli("workflow start -n n --type Open --task-queue q --workflow-id open")
-        await Commands(source, target, "n").run("export finish", "--allow-partial-seal")
+        commands = Commands(source, target, "n")
+        assert "would need --allow-partial-seal" in str(await commands.run("export check"))
+        await commands.run("export finish", "--allow-partial-seal")
 
     with (
         Everstep(tmp_path / "source", "--namespace", "n", nodes=3) as source,
@@ -195,27 +207,48 @@ def test_a_node_that_would_miss_the_seal_stops_an_export(tmp_path):
 
 
 def test_a_restore_to_an_earlier_moment_seals_what_was_exported_later(tmp_path):
-    def backup(*words):
-        arguments = [EVERSTEP, "backup", *words, "--storage", tmp_path / "backup", "--json"]
-        return json.loads(subprocess.check_output(arguments))
-
-    start = "workflow start --type Open --task-queue q -n"
+    start, storage = "workflow start --type Open --task-queue q -n", tmp_path / "backup"
     with (
-        Everstep(tmp_path / "source", "--namespace", "gone", "--namespace", "back") as source,
-        Everstep(tmp_path / "target") as target,
+        Everstep(tmp_path / "source", *(f"--namespace={name}" for name in ("gone", "back", "last"))) as source,
+        Everstep(tmp_path / "target", "--namespace", "guest") as target,
     ):
-        create = ["create", "--address", source.nodes()[0]["peer"]]
-        moment = backup(*create)["moment"]
+        run(target, source, "guest", "copy")
+        assert "only a copy" in run(source, target, "guest", "undo", "--force", "--yes", code=1)
+        moment = back_up(source, storage)
+        run(target, source, "guest", "finish")
+        with Everstep(tmp_path / "third") as third:
+            run(source, third, "guest", "finish")
         for name in ("gone", "back"):
-            asyncio.run(Commands(source, target, name).run("export finish"))
-        asyncio.run(Commands(source, target, "back").run("export undo", "--force", "--yes"))
-        backup(*create)
-        restored = source.restore("restored", tmp_path / "backup", "--to", moment)
-        assert restored["exported_later"] == ["gone"]
+            run(source, target, name, "finish")
+        run(source, target, "back", "undo", "--force", "--yes")
+        back_up(source, storage)
+        # This export is only in the backup of a later cluster.
+        assert source.restore("later", storage)["exported_later"] == []
+        run(source, target, "last", "finish")
+        back_up(source, storage)
+
+        assert source.restore("earlier", storage, "--to", moment)["exported_later"] == ["gone", "last", "guest"]
         source.cli(f"{start} back")
-        asyncio.run(Commands(source, target, "gone").run("export verify"))
-        asyncio.run(Commands(source, target, "gone").run("export undo", "--force", "--yes"))
+        run(target, source, "guest", "finish", code=1)
+        run(source, target, "gone", "verify")
+        run(source, target, "gone", "undo", "--force", "--yes")
         source.cli(f"{start} gone")
+
+
+def test_both_continuous_backups_have_a_hand_over_when_finish_ends(tmp_path):
+    backups = [tmp_path / "backup-of-source", tmp_path / "backup-of-target"]
+    with (
+        Everstep(tmp_path / "source", "--namespace", "n", "--backup", backups[0]) as source,
+        Everstep(tmp_path / "target", "--backup", backups[1]) as target,
+    ):
+        source.cli("workflow start -n n --type Open --task-queue q --workflow-id open")
+        run(source, target, "n", "finish")
+        # The nodes must get no chance for a last copy.
+        kept = [shutil.copytree(backup, backup.with_suffix(".kept")) for backup in backups]
+        assert source.restore("restored", kept[0])["exported_later"] == []
+        target.restore("restored", kept[1])
+        target.cli("workflow signal -n n --workflow-id open --name paid")
+        assert run(source, target, "n", "verify")["counts"]["equal_runs"] == 1
 
 
 def test_a_resync_leaves_format_3_only_for_an_imported_namespace(tmp_path):

@@ -370,16 +370,19 @@ impl Restore {
         if let Some(what) = successor.as_deref().map(backup::describe_successor) {
             eprintln!("warning: {what}. It has the later writes, and may still run the same workflows.");
         }
-        let exported = &restored.later_exports.namespaces;
-        for name in exported {
+        let backup::LaterExports { sealed, deleted, is_incomplete } = &restored.later_exports;
+        for name in sealed {
             text += &format!("\nThe namespace {name:?} was exported later, so it is sealed. `everstep export undo --force` opens it.");
         }
-        if restored.later_exports.is_incomplete {
-            eprintln!("warning: the backup lacks some of the later log, so a namespace that was exported since may be open here too");
+        for name in deleted {
+            text += &format!("\nThe namespace {name:?} was exported later, so its unfinished import is deleted.");
+        }
+        if *is_incomplete {
+            eprintln!("warning: some of the later log cannot be read, so a namespace that was exported since may be open here too");
         }
         let json = json!({
             "cluster_id": name, "uuid": uuid, "moment": moment, "frozen": self.frozen, "damaged": damaged,
-            "successor": successor, "exported_later": exported,
+            "successor": successor, "exported_later": ([&sealed[..], deleted].concat()),
         });
         output.print(&(text + "\n"), &json)
     }

@@ -32,7 +32,7 @@ use crate::schedules::given_up;
 use crate::server::Server;
 use crate::settings::{self, Names};
 use crate::workers::{Queues, Watch};
-use crate::{endpoints, fence, now, owner, runs, Concessions, Migration};
+use crate::{durable, endpoints, fence, now, owner, runs, Concessions, Migration};
 
 /// How long the source is left alone before the last pass, so that the pass finds the clients that still use it.
 const QUIET_TIME: Duration = Duration::from_secs(5);
@@ -63,7 +63,7 @@ pub async fn finish(migration: &Arc<Migration>, concessions: Concessions) -> any
         },
     };
     let unknown = || format!("the import is finished, so {target} may be serving, but the hand-over is not confirmed");
-    complete(migration, epoch, &mut report).await.with_context(unknown)?;
+    complete(migration, epoch, concessions, &mut report).await.with_context(unknown)?;
     if is_recovered_since_finish(target).await.with_context(unknown)? {
         bail!("the import is finished, but {target} may have lost some of it in a recovery: run `verify`");
     }
@@ -79,7 +79,12 @@ pub async fn finish(migration: &Arc<Migration>, concessions: Concessions) -> any
 }
 
 /// Does what follows the end of the import at the target.
-async fn complete(migration: &Migration, epoch: i64, report: &mut Report) -> anyhow::Result<()> {
+async fn complete(
+    migration: &Migration,
+    epoch: i64,
+    concessions: Concessions,
+    report: &mut Report,
+) -> anyhow::Result<()> {
     let source = &migration.source;
     ensure!(
         owner::may_take_over(migration, epoch).await?,
@@ -90,7 +95,14 @@ async fn complete(migration: &Migration, epoch: i64, report: &mut Report) -> any
         owner::seal(source, epoch, true).await?;
     }
     endpoints::copy(migration, report).await?;
-    await_waking(&migration.target).await
+    await_waking(&migration.target).await?;
+    let at_target = durable::present_obstacle(&migration.target);
+    if let ((), Some(obstacle)) = tokio::try_join!(durable::require_for_seal(source, concessions), at_target)? {
+        report.note(format!(
+            "{obstacle}, so a recovery or restore could lose the import: keep the source until `verify` passes"
+        ));
+    }
+    Ok(())
 }
 
 /// Returns whether the target's shards may have fallen back to older copies since the last pass.
@@ -107,7 +119,7 @@ async fn hand_over(
     report: &mut Report,
 ) -> anyhow::Result<Option<i64>> {
     require_movable(migration, standing).await?;
-    owner::await_all_copies(&migration.source, concessions).await?;
+    durable::require_for_seal(&migration.source, concessions).await?;
     let (began, target) = (now(), &migration.target);
     let lost_at = target.migration().await?.lost_at;
     let epoch = begin(migration).await?.import_epoch;
@@ -172,7 +184,7 @@ async fn prepare(copier: &Arc<Copier>, concessions: Concessions, report: &mut Re
     } else {
         owner::seal(source, copier.epoch.unwrap_or_default(), false).await?;
         let rewound = rewind::remove_lost(copier, copier.checked_until(), report);
-        tokio::try_join!(rewound, owner::await_all_copies(source, concessions), sleep(SEALING_TIME).map(Ok))?;
+        tokio::try_join!(rewound, durable::require_for_seal(source, concessions), sleep(SEALING_TIME).map(Ok))?;
         before_pause = given_up::before_pause(migration).await?;
         if before_pause.problem_count > 0 && !concessions.leave_refused {
             given_up::add_to(report, before_pause.problems);

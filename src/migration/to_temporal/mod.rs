@@ -33,7 +33,9 @@ use super::report::{Problem, Report};
 use super::schedules::{given_up, Pause};
 use super::settings::{self, refusal, Names};
 use super::to_everstep::SEALING_TIME;
-use super::{endpoints, name_is_taken, now, owner, rfc3339, runs, schedules, standalone, Concessions, Migration};
+use super::{
+    durable, endpoints, name_is_taken, now, owner, rfc3339, runs, schedules, standalone, Concessions, Migration,
+};
 
 /// Keys in the data of the target's namespace: the source's namespace id, the time before which all closed runs are
 /// copied, the cut, from which on Temporal may have open runs, and the end of `finish`.
@@ -263,7 +265,8 @@ pub(super) async fn finish(migration: &Arc<Migration>, concessions: Concessions)
         &mut report,
     )
     .await?;
-    sleep(SEALING_TIME).await;
+    // The cut keeps the source's callbacks quiet, so it must outlast a disaster too.
+    tokio::join!(durable::require_for_seal(&migration.source, concessions), sleep(SEALING_TIME)).0?;
     let parents = export_parents(migration, &created.target, cut, &mut report).await?;
     let open = migration.source.open_runs_query().await?.to_owned();
     let closed_since = format!("CloseTime > '{at}'");
@@ -306,12 +309,12 @@ async fn prepare(
     refuse_overlap(overlapping, concessions)?;
     crate::dropped::report(migration, &Default::default(), &Default::default(), report).await?;
     deployments::register_versions(migration, report).await?;
-    owner::await_all_copies(source, concessions).await?;
+    durable::require_for_seal(source, concessions).await?;
     owner::seal(source, successor, false).await?;
     if !pause_schedules(migration, concessions, report).await? {
         return Ok(None);
     }
-    tokio::join!(owner::await_all_copies(source, concessions), sleep(SEALING_TIME)).0?;
+    tokio::join!(durable::require_for_seal(source, concessions), sleep(SEALING_TIME)).0?;
     let survey = survey::settled_runs(migration, wait, report).await?;
     if let Some(first) = survey.first_running.as_ref().filter(|_| !concessions.restart_activities) {
         bail!(

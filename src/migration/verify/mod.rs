@@ -26,7 +26,7 @@ use super::progress::Progress;
 use super::report::{Problem, Report};
 use super::runs::{self, Described};
 use super::server::Failed;
-use super::{callbacks, events, now, rfc3339, schedules, settings, time_of, to_temporal, Migration};
+use super::{callbacks, durable, events, now, rfc3339, schedules, settings, time_of, to_temporal, Migration};
 use crate::references::References;
 use crate::settings::Names;
 use crate::to_everstep::is_recovered_since_finish;
@@ -87,6 +87,15 @@ pub async fn all(migration: &Arc<Migration>, allow_uncertain: bool) -> anyhow::R
         crate::standalone::report_unmoved(source, &mut report).await?;
     }
     namespace::check_owner(migration, phase, &mut report).await?;
+    if matches!(phase, Phase::Finished(_) | Phase::Cut(_)) {
+        let (at_source, at_target) = tokio::try_join!(durable::obstacle(source), durable::obstacle(target))?;
+        for (obstacle, loss) in [(at_source, "the seal"), (at_target, "the import: keep the source")] {
+            let reason = obstacle.map(|obstacle| format!("{obstacle}, so a recovery or restore could lose {loss}"));
+            reason
+                .into_iter()
+                .for_each(|reason| report.uncertain(Problem::new("namespace", &source.namespace, reason)));
+        }
+    }
     namespace::compare(migration, phase, is_recovered, pass.met.names, &mut report).await?;
     settings::report_denied(source, &mut report);
     let covered = crate::references::covered(source, &mut report);
