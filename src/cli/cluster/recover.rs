@@ -201,7 +201,7 @@ fn warning(node: u64, lost: &[u64], ends: &[u64]) -> String {
 fn warning_for_several(plan: &RecoveryPlan) -> String {
     format!(
         "The nodes {} will continue without the nodes {}, which can never return with their data.\nEach \
-                 shard keeps its newest replica, and the others are deleted. Later changes are lost.\n",
+                 shard keeps its newest replica, and the others are deleted. Later changes are lost, and their activities and signals may be repeated.\n",
         list(&plan.survivors),
         list(&plan.lost)
     )

@@ -74,7 +74,7 @@ impl AdminService {
             hashes: hashes.into_iter().map(|(shard, entries)| (shard, admin::AppliedHashes { entries })).collect(),
             committed: committed.map_err(|error| Status::unavailable(error.to_string()))?,
             recovered_from,
-            accepts_writes: !lacks_leader && self.server.directory.read_only().is_none(),
+            accepts_writes: self.server.accepts_writes(),
             splits,
             opening: cluster.is_none() && self.server.is_opening(),
             cluster_id: cluster.map(|cluster| cluster.cluster_id.clone()).unwrap_or_default(),

@@ -90,7 +90,7 @@ pub fn problems(status: &ClusterStatusResponse) -> Vec<String> {
     let leaderless = status.shards.iter().filter(|shard| shard.leader == 0);
     problems.extend(leaderless.map(|shard| match shard.target.first().filter(|_| shard.from_backup) {
         Some(node) => format!(
-            "shard {} waits for node {node} to rebuild it from the backup; that node's log has the progress",
+            "shard {} waits for node {node} to rebuild it from the backup; that node's log has the progress. If it is lost, restore again",
             shard.shard
         ),
         None => format!("{} has no leader", shard_name(shard.shard)),

@@ -20,7 +20,7 @@ use tonic::codegen::http::uri::Authority;
 use super::bootstrap::BootstrapError;
 use super::survey::RecoveryPlan;
 use super::{alone, handshake, recover};
-use crate::{member_state, Server};
+use crate::{member_state, Server, SYSTEM_SHARD};
 
 const UUIDS_MAX: usize = 16;
 const ADDRESSES_MAX: usize = 128;
@@ -62,6 +62,14 @@ impl Past {
 impl Server {
     pub fn is_recovered(&self) -> bool {
         !self.past.lock().clusters.is_empty()
+    }
+
+    /// Returns whether some shard of this node has a working leader and takes writes. A leader that the node only remembers does not
+    /// count. Data shards go on without the system shard, but only on nodes that serve already.
+    pub(crate) fn accepts_writes(&self) -> bool {
+        let serves = self.starting_since.lock().is_none() && !self.directory.is_unchecked();
+        let mut groups = self.groups.groups().into_iter().filter(|group| serves || group.shard() == SYSTEM_SHARD);
+        self.directory.read_only().is_none() && groups.any(|group| group.has_leader())
     }
 
     /// Returns the UUIDs of the clusters that this node has given up. A plan does not count, because it can still be changed.

@@ -53,7 +53,7 @@ impl ReadOnly {
                 "the cluster was restored, and answers only reads until a majority of its `peers` has joined and every shard has \
                  a second voter: start the missing nodes, with empty data directories unless they took part in a recovery"
             }
-            Self::Unchecked => "the cluster waits for its backup storage to say whether a standby was promoted",
+            Self::Unchecked => "the cluster waits for its backup storage to say whether another has taken its place, or for a quorum to seal itself",
             Self::Standby => "the cluster is a standby, and answers only reads until it is promoted",
             Self::Sealed => "the cluster is sealed for a switch to its standby or after a recovery, and answers only reads",
         }

@@ -189,7 +189,7 @@ pub async fn backup_names_later_members(is_removed: bool) {
     }
 }
 
-/// The lost nodes return, and cannot find the survivor, which has moved.
+/// The lost nodes return one by one, and cannot find the survivor, which has moved.
 pub async fn lost_nodes_miss_a_moved_survivor() {
     let mut site = Site::new(1..=3, None).with_one_shard();
     bring_up(&site).await;
@@ -199,7 +199,11 @@ pub async fn lost_nodes_miss_a_moved_survivor() {
     config.peers.clear();
     machines::order(1, Order::Start(config.into())).await;
     serves(1, "first").await;
-    site.nodes.remove(0);
+    site.nodes = vec![2];
+    site.start_all().await;
+    seconds(40).await;
+    require(exit_of(1).is_none(), "progress", || format!("a node without a quorum has stopped n1: {:?}", exit_of(1)));
+    site.nodes = vec![3];
     site.start_all().await;
     serves(2, "again").await;
     stops_within(25, 1, "goes on accepting writes").await;
