@@ -54,7 +54,15 @@ pub(super) async fn seal(
         };
         let later = other.shards.first().and_then(|objects| objects.log.keys().find(|segment| segment.time > moment));
         if let Some(segment) = later {
-            let is_whole = read_changes(storage, &other, segment.first, &mut ops).await.unwrap_or(false);
+            let mut others = Vec::new();
+            let is_whole = read_changes(storage, &other, segment.first, &mut others).await.unwrap_or(false);
+            // A copy that was opened by force, as in a drill, must not undo a seal that it has only inherited.
+            let mut own_seals = BTreeSet::new();
+            ops.extend(others.into_iter().filter(|(_, op)| {
+                let id = op.namespace.as_ref().map(|namespace| namespace.id.clone());
+                own_seals.extend(matches!(op.kind, Some(MigrationKind::Seal(_))).then(|| id.clone()));
+                own_seals.contains(&id)
+            }));
             found.is_incomplete |= !is_whole && other.cluster_id == cluster.cluster_id;
         }
     }

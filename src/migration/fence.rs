@@ -91,7 +91,8 @@ fn earlier(limit: &RateLimitConfig) -> Option<RateLimitUpdate> {
     Some(RateLimitUpdate { rate_limit, reason: reason.into() })
 }
 
-async fn recorded(source: &Server) -> anyhow::Result<BTreeSet<String>> {
+/// Returns the queues that were to be closed.
+pub async fn recorded(source: &Server) -> anyhow::Result<BTreeSet<String>> {
     owner::names_in_data(source, KEY).await.context("cannot tell which task queues are closed")
 }
 

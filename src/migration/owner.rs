@@ -17,6 +17,8 @@ use super::{fence, schedules, Migration};
 /// Prefix of the keys that migrations write into the data of Temporal's namespaces.
 pub const KEY_PREFIX: &str = "everstep-";
 const SUCCESSOR_KEY: &str = "everstep-successor";
+/// In the data of the target's namespace: the [`marks`] that Temporal had at the hand-over.
+pub const MARKS_KEY: &str = "everstep-marks-at-source";
 
 /// Returns the successor that the source has recorded.
 pub async fn successor(source: &Server) -> anyhow::Result<Option<i64>> {
@@ -43,12 +45,22 @@ pub async fn names_in_data(server: &Server, key: &str) -> anyhow::Result<BTreeSe
     serde_json::from_str(&value).with_context(|| format!("the key {key} in the namespace's data at {server}"))
 }
 
+/// Returns a digest of Temporal's successor and closed task queues, if it has a successor. A restore of Temporal takes them back.
+pub async fn marks(source: &Server) -> anyhow::Result<Option<String>> {
+    let Some(successor) = mark(source).await? else { return Ok(None) };
+    let marks = serde_json::to_vec(&(successor, fence::recorded(source).await?))?;
+    Ok(Some(blake3::hash(&marks).to_hex()[..16].into()))
+}
+
 /// Returns whether the copy `own` is the source's successor, or the source has not let anybody record one.
 pub async fn may_take_over(migration: &Migration, own: i64) -> anyhow::Result<bool> {
-    Ok(match migration.source.is_everstep() {
-        true => successor(&migration.source).await? == Some(own),
-        false => mark(&migration.source).await?.is_none_or(|mark| mark == own.to_string()),
-    })
+    let source = &migration.source;
+    if source.is_everstep() {
+        return Ok(successor(source).await? == Some(own));
+    }
+    let expected = data(&migration.target, MARKS_KEY).await?;
+    Ok(mark(source).await?.is_none_or(|mark| mark == own.to_string())
+        && (expected.is_none() || expected == marks(source).await?))
 }
 
 /// Fails if the source has a successor other than the copy `own`.

@@ -167,6 +167,11 @@ impl<'s> Watch<'s> {
         )
     }
 
+    /// Returns whether the source still knows of all the queues that this command has closed.
+    pub async fn are_still_closed(&self) -> anyhow::Result<bool> {
+        Ok(self.closed.is_subset(&fence::recorded(self.server).await?))
+    }
+
     pub fn note_closed(&self, report: &mut Report) {
         if let Some(first) = self.closed.first() {
             let server = self.server;

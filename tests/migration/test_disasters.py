@@ -137,10 +137,13 @@ def copy_database(source, target):
 
 
 def test_temporal_is_restored_while_a_command_runs(tmp_path):
-    def restore_and_signal():
+    def restore():
         temporal.stop()
         copy_database(tmp_path / "backup", temporal.database)
         temporal.restart()
+
+    def restore_and_signal():
+        restore()
         temporal.cli("workflow signal -n n --workflow-id open --name newest")
 
     async def lists(count, status):
@@ -166,9 +169,15 @@ def test_temporal_is_restored_while_a_command_runs(tmp_path):
 
         await copy_an_end_that_will_be_lost()
         assert "as in a restore" in await commands.run("import finish", code=1)
+        copy_database(temporal.database, tmp_path / "backup")
+        # This restore loses no event, only the successor.
+        relay.action = restore
+        assert "as in a restore" in await commands.run("import finish", code=1)
         await commands.run("import finish")
         assert (await commands.run("import verify"))["counts"]["equal_runs"] == 2
         assert "Total: 2" in target.cli("""workflow count -n n --query 'ExecutionStatus = "Running"'""")
+        restore()
+        assert "reopened or restored" in str(await commands.run("import verify", "--allow-uncertain", code=1))
 
     with (
         Temporal(tmp_path / "temporal", "--namespace", "n") as temporal,
@@ -227,12 +236,17 @@ def test_a_restore_to_an_earlier_moment_seals_what_was_exported_later(tmp_path):
         run(source, target, "last", "finish")
         back_up(source, storage)
 
-        assert source.restore("earlier", storage, "--to", moment)["exported_later"] == ["gone", "last", "guest"]
+        earlier = source.restore("earlier", storage, "--to", moment)
+        assert earlier["exported_later"] == ["gone", "last", "guest"]
         source.cli(f"{start} back")
         run(target, source, "guest", "finish", code=1)
         run(source, target, "gone", "verify")
         run(source, target, "gone", "undo", "--force", "--yes")
         source.cli(f"{start} gone")
+        back_up(source, storage)
+        assert (
+            "gone" in source.restore("again", storage, "--to", moment, "--cluster", earlier["uuid"])["exported_later"]
+        )
 
 
 def test_both_continuous_backups_have_a_hand_over_when_finish_ends(tmp_path):

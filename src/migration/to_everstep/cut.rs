@@ -21,8 +21,7 @@ use tokio::time::{sleep, sleep_until, Instant};
 
 use super::run::{Copier, Outcome};
 use super::{
-    begin, claim, copier, namespace, record_given_up, require_movable, rewind, standalone, standing, with_copies,
-    Standing,
+    begin, claim, copier, namespace, record, require_movable, rewind, standalone, standing, with_copies, Standing,
 };
 use crate::lists::Pages;
 use crate::progress::Progress;
@@ -88,7 +87,7 @@ async fn complete(
     let source = &migration.source;
     ensure!(
         owner::may_take_over(migration, epoch).await?,
-        "{source} was reopened or has another target: both may be serving"
+        "{source} was reopened or restored, or has another target: both may be serving"
     );
     if source.is_everstep() {
         // From the cut on, the source keeps to itself how its own copies of the runs end.
@@ -165,7 +164,7 @@ async fn prepare(copier: &Arc<Copier>, concessions: Concessions, report: &mut Re
     let (source, target) = (&migration.source, &migration.target);
     let mut watch = (!migration.source.is_everstep())
         .then(|| Watch::new(source, copier.quiet_since.unwrap_or_default(), concessions));
-    let mut before_pause = Report::default();
+    let (mut before_pause, mut is_marked) = (Report::default(), false);
     let quiet_until = Instant::now() + QUIET_TIME;
     if let Some(watch) = &mut watch {
         rewind::remove_lost(copier, copier.checked_until(), report).await?;
@@ -173,7 +172,7 @@ async fn prepare(copier: &Arc<Copier>, concessions: Concessions, report: &mut Re
             Err(failed) if failed.is_not_offered() => {
                 report.note(format!("nothing keeps another cluster from importing the namespace too: {failed}"))
             }
-            recorded => recorded?,
+            recorded => is_marked = recorded.map(|()| true)?,
         }
         let mut queues = Queues::default();
         let copies = runs::listed(target, target.open_runs_query().await?);
@@ -190,7 +189,7 @@ async fn prepare(copier: &Arc<Copier>, concessions: Concessions, report: &mut Re
             given_up::add_to(report, before_pause.problems);
             return Ok(false);
         }
-        record_given_up(migration, &before_pause).await?;
+        record(migration, &before_pause, None).await?;
     }
     let mut found = last_pass(copier, report).await?;
     if let Some(watch) = &mut watch {
@@ -205,9 +204,6 @@ async fn prepare(copier: &Arc<Copier>, concessions: Concessions, report: &mut Re
             watch.require_none(&found.queues).await?;
         }
         watch.require_no_overlap(&found.queues.activities)?;
-        // Temporal does not tell of a restore, which also undoes what this command has paused and closed.
-        let has_lost = rewind::remove_lost(copier, copier.quiet_since.unwrap_or_default(), report).await?;
-        ensure!(!has_lost, "{source} has lost or deleted events meanwhile, as in a restore: run `finish` again");
     }
     given_up::add_to(report, before_pause.problems);
     let Found { mut names, queues, refused_closed, .. } = found;
@@ -224,12 +220,35 @@ async fn prepare(copier: &Arc<Copier>, concessions: Concessions, report: &mut Re
     }
     let may_finish = report.problem_count == refused_closed || concessions.leave_refused;
     if may_finish {
-        record_given_up(migration, report).await?;
+        let marks = match &watch {
+            Some(watch) => require_no_restore(copier, watch, is_marked, report).await?,
+            None => None,
+        };
+        record(migration, report, marks).await?;
         watch.iter().for_each(|watch| watch.note_closed(report));
         let may_take_over = owner::may_take_over(migration, copier.epoch.unwrap_or_default()).await?;
-        ensure!(may_take_over, "the source was reopened or got another target meanwhile");
+        ensure!(may_take_over, "the source was reopened or restored, or got another target meanwhile");
     }
     Ok(may_finish)
+}
+
+/// Fails if Temporal has lost events that were copied, or what this command has written, because it does not tell of a restore.
+/// Returns its marks.
+async fn require_no_restore(
+    copier: &Arc<Copier>,
+    watch: &Watch<'_>,
+    is_marked: bool,
+    report: &mut Report,
+) -> anyhow::Result<Option<String>> {
+    let source = &copier.migration.source;
+    let marks = owner::marks(source).await?;
+    let has_lost = rewind::remove_lost(copier, copier.quiet_since.unwrap_or_default(), report).await?;
+    let is_closed = watch.are_still_closed().await? && (marks.is_some() || !is_marked);
+    ensure!(
+        is_closed && !has_lost,
+        "{source} has lost or deleted something meanwhile, as in a restore: run `finish` again"
+    );
+    Ok(marks)
 }
 
 /// Reads everything that is open on either side, or has closed since the last `copy`.

@@ -145,25 +145,30 @@ async fn copier(
 
 /// Creates the target's namespace, or brings its settings up to date.
 async fn begin(migration: &Migration) -> anyhow::Result<state::Namespace> {
-    put_namespace(migration, &given_up::recorded(&migration.target).await?).await
+    put_namespace(migration, &given_up::recorded(&migration.target).await?, None).await
 }
 
-/// Records the schedules that a report names at the target, in place of those of an earlier `finish`.
-async fn record_given_up(migration: &Migration, report: &Report) -> anyhow::Result<()> {
+/// Records the schedules that a report names at the target, in place of those of an earlier `finish`, and Temporal's `marks`.
+async fn record(migration: &Migration, report: &Report, marks: Option<String>) -> anyhow::Result<()> {
     let named = given_up::named_in(report);
-    if named != given_up::recorded(&migration.target).await? {
-        put_namespace(migration, &named).await?;
+    if marks.is_some() || named != given_up::recorded(&migration.target).await? {
+        put_namespace(migration, &named, marks).await?;
     }
     Ok(())
 }
 
-async fn put_namespace(migration: &Migration, schedules: &BTreeSet<String>) -> anyhow::Result<state::Namespace> {
+async fn put_namespace(
+    migration: &Migration,
+    schedules: &BTreeSet<String>,
+    marks: Option<String>,
+) -> anyhow::Result<state::Namespace> {
     let (mut info, config) = (migration.namespace.namespace_info.clone(), migration.namespace.config.clone());
     let data = &mut info.get_or_insert_default().data;
     data.retain(|key, _| !key.starts_with(owner::KEY_PREFIX));
     if !schedules.is_empty() {
         data.insert(given_up::KEY.into(), given_up::value(schedules));
     }
+    data.extend(marks.map(|marks| (owner::MARKS_KEY.into(), marks)));
     let begun = migration
         .target
         .change_import(0, Kind::BeginImport(BeginImport { info, config, history_files: false, archive_root: None }))

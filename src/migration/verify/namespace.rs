@@ -21,7 +21,7 @@ pub async fn check_owner(migration: &Migration, phase: Phase, report: &mut Repor
     };
     let of_namespace = |reason| Problem::new("namespace", &source.namespace, reason);
     if matches!(phase, Phase::Finished(_) | Phase::Cut(_)) && !owner::may_take_over(migration, own).await? {
-        report.problem(of_namespace("the source was reopened or has another target: both may be serving"));
+        report.problem(of_namespace("the source was reopened or restored, or has another target: both may be serving"));
     } else if is_finished {
         for queue in fence::lifted(source).await? {
             let reason = "it has no rate limit of 0 at the source, which can run moved activities";
@@ -29,7 +29,8 @@ pub async fn check_owner(migration: &Migration, phase: Phase, report: &mut Repor
         }
     } else if owner::successor(source).await? == Some(own) {
         report.problem(of_namespace(
-            "`finish` has begun, but not ended, so neither side may serve: run it again, or `undo`",
+            "`finish` has begun, but not ended, so neither side may serve: run it again, or `undo`. If the target was restored \
+             since, stop its original first",
         ));
     }
     Ok(())
