@@ -33,7 +33,8 @@ pub use membership::drain::{drain, Draining};
 pub use membership::recover::Recovery;
 pub use membership::survey::RecoveryPlan;
 pub use membership::{
-    has_planned_voters, lack_of_room, lifecycle, member_state, splits, wait_for_backup, wait_for_successor,
+    has_its_share, has_planned_voters, lack_of_room, lifecycle, member_state, splits, wait_for_backup,
+    wait_for_successor,
 };
 pub use routing::directory::Directory;
 pub use routing::error::RouteError;

@@ -131,6 +131,7 @@ impl Join {
                 .nodes
                 .iter()
                 .any(|node| node.node_id == id && node.up && member_state(&node.member) == MemberState::Active)
+                && everstep_cluster::has_its_share(status, id)
         };
         let missing = format!("node {id} is not in its place yet: see `everstep cluster status`. If that does not list it, start it with \
              `join` in its configuration, and with a new id if this one was ever removed");

@@ -6,13 +6,27 @@ use statemachine::state::MemberState;
 use super::pacing::Disks;
 use super::plan::{plan, PlanInput};
 use super::Rows;
-use crate::health::liveness::up;
+use crate::health::liveness::{is_up, up};
 use crate::member_state;
 
 /// Returns true if no change of voters is under way, and the planner would begin none.
 pub fn has_planned_voters(status: &ClusterStatusResponse) -> bool {
+    let input = input_of(status);
+    status.shards.iter().all(|shard| shard.settled) && plan(&input) == input.voters_now
+}
+
+/// Returns true if a node has all the votes that are meant for it. While a node is down, the planner's further moves may have to wait.
+pub fn has_its_share(status: &ClusterStatusResponse, node: u64) -> bool {
+    let planned = if status.nodes.iter().all(is_up) { plan(&input_of(status)) } else { Default::default() };
+    status.shards.iter().all(|shard| {
+        let is_planned = planned.get(&shard.shard).is_some_and(|voters| voters.contains(&node));
+        shard.voters.contains(&node) || !(is_planned || shard.target.contains(&node))
+    })
+}
+
+fn input_of(status: &ClusterStatusResponse) -> PlanInput {
     let (nodes, shards) = (|| status.nodes.iter(), || status.shards.iter());
-    let input = PlanInput {
+    PlanInput {
         eligible: nodes()
             .filter(|node| member_state(&node.member) != MemberState::Leaving)
             .map(|node| node.node_id)
@@ -26,8 +40,7 @@ pub fn has_planned_voters(status: &ClusterStatusResponse) -> bool {
         slots: shards().filter(|shard| shard.slots > 0).map(|shard| (shard.shard, shard.slots)).collect(),
         disks: Disks::of(&Rows { replicas_on_voters: status.replicas_on_voters, ..Rows::default() }, status),
         ..PlanInput::default()
-    };
-    shards().all(|shard| shard.settled) && plan(&input) == input.voters_now
+    }
 }
 
 #[cfg(test)]
@@ -36,6 +49,24 @@ mod tests {
     use statemachine::state::{Loss, Survival};
 
     use super::*;
+
+    #[test]
+    fn a_node_lacks_its_share_until_the_planned_moves_have_ended() {
+        let has_share = |last: [u64; 3], target: [u64; 3]| {
+            let shard = |(shard, voters, target): (u32, [u64; 3], [u64; 3])| ShardStatus {
+                shard,
+                slots: 100,
+                voters: voters.into(),
+                target: target.into(),
+                ..Default::default()
+            };
+            let shards = [(1, [1, 2, 3], [1, 2, 3]), (2, last, target)].map(shard).into();
+            let nodes = [1, 2, 3, 4].map(|node_id| NodeStatus { node_id, up: true, ..Default::default() }).into();
+            has_its_share(&ClusterStatusResponse { nodes, shards, replicas_on_voters: true, ..Default::default() }, 4)
+        };
+        assert!(!has_share([1, 2, 3], [1, 2, 3]) && !has_share([1, 2, 3], [1, 2, 4]));
+        assert!(has_share([1, 2, 4], [1, 2, 4]));
+    }
 
     fn is_planned(goal: Loss, voters: &[u64]) -> bool {
         let node = |(node_id, zone): (u64, &str)| NodeStatus {

@@ -49,7 +49,7 @@ pub(crate) use admission::{is_other_directory, list, other_directory, Admission}
 pub(crate) use clocks::compare_clocks;
 pub(crate) use format::newest_of_all;
 pub(crate) use founding::Founders;
-pub use goal::has_planned_voters;
+pub use goal::{has_its_share, has_planned_voters};
 pub(crate) use handshake::greet_with;
 pub(crate) use handshake::{greet, outnumbered};
 pub(crate) use join::join;
