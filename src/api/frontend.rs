@@ -14,7 +14,7 @@ use everstep_base::listener::Client;
 use everstep_base::telemetry::requests::name_namespace;
 use everstep_base::token::{as_text, bad_task_token, QueryRef, TokenKind, Tokens};
 use everstep_cluster::{
-    Committed, Consistency, NamespaceError, Namespaces, QueryResults, Router, Server, Target, Watch,
+    Committed, Consistency, NamespaceError, Namespaces, QueryResults, ReadOnly, Router, Server, Target, Watch,
 };
 use everstep_matching::Matching;
 use everstep_reads::requests::{Read, Search};
@@ -284,6 +284,10 @@ impl Frontend {
 
     /// Commits an op on the system shard, and waits until this node has applied it.
     pub async fn propose_to_system(&self, kind: OpKind, deadline: Instant) -> Result<Done, ApiError> {
+        // The router lets a starting node register its configured namespaces, which clients must not make use of.
+        if self.router.directory.is_unchecked() {
+            return Err(ApiError::Unavailable(ReadOnly::Unchecked.explain().into()));
+        }
         let op = op::Op { kind: Some(kind) };
         let done = accepted(self.router.propose(Target::System, op, deadline).await?)?;
         self.router.wait_applied(done.shard, done.index, deadline).await?;

@@ -25,7 +25,7 @@ use proto::temporal::api::workflowservice::v1::RegisterNamespaceRequest;
 use rand::RngCore;
 use statemachine::split::layout;
 use statemachine::{op, state, tables, Format, Rule};
-use tokio::time::{sleep, timeout, Instant};
+use tokio::time::{sleep, timeout, timeout_at, Instant};
 
 use super::only_voter::StoredMembers;
 use super::{alone, founding, member_file, only_voter, origin, replicas, rival_recovery, Admission};
@@ -38,6 +38,8 @@ const INITIALIZE_AFTER: Duration = Duration::from_millis(1500);
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for the other founding nodes before writing the cluster record.
 const FIRST_NODES_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a starting node waits for the leaders of existing data shards.
+const LEADERS_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// The configuration that a starting node needs to create, join or rejoin a cluster.
@@ -81,7 +83,7 @@ pub enum BootstrapError {
     Read(#[from] statemachine::Fault),
 }
 
-/// Returns when this node has its replicas, every shard has a leader, and the first namespaces exist.
+/// Returns when this node has its replicas, every shard with a quorum has had time to elect a leader, and the first namespaces exist.
 #[boxed]
 pub async fn bootstrap(server: &Arc<Server>, plan: &Bootstrap) -> Result<(), BootstrapError> {
     let (earlier, members) = check_directory(server, plan).await?;
@@ -140,9 +142,7 @@ pub async fn bootstrap(server: &Arc<Server>, plan: &Bootstrap) -> Result<(), Boo
     health::damage::verify_old_files(server);
     server.tasks.spawn("replicas", replicas::keep(server.clone()));
     put_node(server, plan).await?;
-    for shard in server.directory.data_shards() {
-        wait_for_leader(server, shard, plan).await?;
-    }
+    wait_for_data_shards(server, plan).await?;
     // The first requests to a new cluster must not meet the built-in time zones. The loop reports and retries a failure.
     tokio::time::timeout(PROPOSE_TIMEOUT, time_zones::update_led_shards(server)).await.ok();
     server.tasks.spawn("time zones", time_zones::keep_up_to_date(server.clone()));
@@ -312,6 +312,22 @@ async fn found(server: &Arc<Server>, shard: u32, plan: &Bootstrap) -> Result<(),
 fn first_voter(shard: u32, plan: &Bootstrap) -> Option<u64> {
     let turn = (shard as usize).checked_rem(plan.voters.len())?;
     plan.voters.iter().nth(turn).copied()
+}
+
+/// Waits until the data shards have leaders. A shard that has lost its quorum must not keep the node from serving the others, so
+/// only those that are being founded or restored are waited for without end.
+async fn wait_for_data_shards(server: &Arc<Server>, plan: &Bootstrap) -> Result<(), BootstrapError> {
+    let until = Instant::now() + LEADERS_TIMEOUT;
+    for shard in server.directory.data_shards() {
+        let mut led = pin!(wait_for_leader(server, shard, plan));
+        let has_existed = || server.directory.rows().placements.get(&shard).is_some_and(|place| !place.from_backup);
+        match timeout_at(until, &mut led).await {
+            Ok(led) => led?,
+            Err(_) if has_existed() => tracing::info!(shard, "the shard has no leader yet; starting without it"),
+            Err(_) => led.await?,
+        }
+    }
+    Ok(())
 }
 
 /// Waits until the Raft group has a leader. Initializes the group if this node is its designated first voter, or if no

@@ -158,6 +158,11 @@ fn a_recovered_system_shard_completes_a_deletion() {
 }
 
 #[test]
+fn a_node_starts_although_a_shard_has_no_quorum() {
+    passes(&["1000714"], "faults");
+}
+
+#[test]
 fn the_seal_of_an_export_outlasts_a_recovery_and_a_restore() {
     for seed in ["1000637", "1000647", "1000657"] {
         passes(&[seed], "faults");

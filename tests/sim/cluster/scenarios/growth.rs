@@ -84,6 +84,32 @@ pub(super) async fn come_to_rest(site: &Site) -> ClusterStatusResponse {
     .await
 }
 
+/// After a power cut, two voters of a data shard stay off. The other nodes start, and serve the shards that have a quorum.
+pub async fn restarted_without_a_shard() {
+    let site = Site::new(1..=6, pick(&[None, Some(1)])).with_shards(4);
+    let shards = come_to_rest(&site).await.shards;
+    let lost = shards[1].voters[..2].to_vec();
+    let has_quorum = |shard: &ShardStatus| lost.iter().any(|node| !shard.voters.contains(node));
+    require(shards[2..].iter().any(has_quorum), "scenario", || format!("all shards need {lost:?}"));
+    faults::inject(site.nodes.iter().copied().map(Fault::PoweredOff)).await;
+    seconds(10).await;
+    faults::heal();
+    let left = Vec::from_iter(site.nodes.iter().copied().filter(|node| !lost.contains(node)));
+    for &node in &left {
+        site.start(node).await;
+    }
+    for &node in &left {
+        eventually(40, "progress", async || {
+            let starts = (0..20).map(async |number| {
+                load::start_order(client(node), &format!("order-{node}-{number}"), "nobody").await.is_ok()
+            });
+            join_all(starts).await.contains(&true).then_some(()).ok_or_else(|| format!("n{node} serves no shard"))
+        })
+        .await;
+    }
+    come_to_rest(&site).await;
+}
+
 /// A command that commits in every shard does not fail while they are split.
 pub async fn resynced_during_splits() {
     let site = Site::new(1..=4, None).with_one_shard();
