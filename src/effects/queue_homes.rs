@@ -1,22 +1,47 @@
 //! Finds the home of a task queue: the node that leads the data shard the queue hashes to.
+//!
+//! A queue has tasks in all shards, so it must outlast its own. While that has no quorum, the next shard with a leader stands in.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use everstep_cluster::tasks::Tasks;
-use everstep_cluster::{Directory, Traffic};
+use everstep_cluster::{Alarms, Directory, Traffic};
 use everstep_matching::{send, Call, Matching, Reply, Topology};
 use futures::future::{BoxFuture, FutureExt};
+use parking_lot::RwLock;
 use statemachine::deployment::version::task_queue_of;
 use statemachine::{QueueKey, Rule, SLOTS};
+use tokio::sync::watch;
 
 pub struct QueueHomes {
     directory: Arc<Directory>,
+    /// For each shard that has been without a leader for a while, the shard that has its queues meanwhile.
+    stand_ins: RwLock<BTreeMap<u32, u32>>,
 }
 
 impl QueueHomes {
     pub fn new(directory: Arc<Directory>) -> Arc<Self> {
-        Arc::new(Self { directory })
+        Arc::new(Self { directory, stand_ins: RwLock::default() })
+    }
+
+    /// Keeps the stand-ins up to date. Runs until dropped.
+    pub async fn stand_in(self: Arc<Self>, mut alarms: watch::Receiver<Alarms>, matching: Matching) {
+        let mut rows = self.directory.row_versions.watch_cluster();
+        loop {
+            let now = stand_ins(&self.directory.data_shards(), &alarms.borrow_and_update().leaderless_shards());
+            let before = std::mem::replace(&mut *self.stand_ins.write(), now.clone());
+            if before != now {
+                let moved = BTreeSet::from_iter(before.into_iter().chain(now).flat_map(<[u32; 2]>::from));
+                moved.into_iter().for_each(|shard| matching.homes_moved(shard));
+            }
+            tokio::select! {
+                biased;
+                Ok(()) = alarms.changed() => {}
+                Ok(()) = rows.changed() => {}
+                else => return,
+            }
+        }
     }
 
     /// Tells matching about every change of a shard's leader from now on. Must be called after the shards were started.
@@ -51,6 +76,12 @@ impl QueueHomes {
     }
 }
 
+fn stand_ins(shards: &[u32], leaderless: &BTreeSet<u32>) -> BTreeMap<u32, u32> {
+    let led = BTreeSet::from_iter(shards.iter().copied().filter(|shard| !leaderless.contains(shard)));
+    let next = |&shard: &u32| Some((shard, *led.range(shard..).next().or(led.first())?));
+    shards.iter().filter(|shard| leaderless.contains(shard)).filter_map(next).collect()
+}
+
 /// Returns the FNV-1a hash of the queue's key. All versions of a task queue have one home, which shares out its rate limit.
 fn hash(queue: &QueueKey) -> u64 {
     let bytes = queue.namespace_id.bytes().chain([queue.task_type as u8]).chain(task_queue_of(&queue.name).bytes());
@@ -82,10 +113,11 @@ impl Topology for QueueHomes {
     }
 
     fn shard_of(&self, queue: &QueueKey) -> Option<u32> {
-        match self.directory.format().has(Rule::SlotRanges) {
-            true => Some(self.directory.owner_of(slot_of(queue))),
-            false => shard_of(queue, self.directory.cluster()?.data_shards),
-        }
+        let shard = match self.directory.format().has(Rule::SlotRanges) {
+            true => self.directory.owner_of(slot_of(queue)),
+            false => shard_of(queue, self.directory.cluster()?.data_shards)?,
+        };
+        Some(self.stand_ins.read().get(&shard).copied().unwrap_or(shard))
     }
 
     fn leader_of(&self, shard: u32) -> Option<u64> {
@@ -97,7 +129,8 @@ impl Topology for QueueHomes {
     }
 
     fn leaders(&self) -> BTreeSet<u64> {
-        self.directory.data_shards().into_iter().filter_map(|shard| self.leader_of(shard)).collect()
+        let led = self.directory.data_shards().into_iter().filter(|shard| !self.stand_ins.read().contains_key(shard));
+        led.filter_map(|shard| self.leader_of(shard)).collect()
     }
 
     fn alive_nodes(&self) -> Vec<u64> {
@@ -126,6 +159,12 @@ mod tests {
     use statemachine::TaskType;
 
     use super::*;
+
+    #[test]
+    fn the_next_shard_with_a_leader_stands_in() {
+        assert_eq!(stand_ins(&[4, 5, 6, 9], &[0, 4, 5, 9].into()), [(4, 6), (5, 6), (9, 6)].into());
+        assert!(stand_ins(&[1, 2], &[0, 1, 2].into()).is_empty());
+    }
 
     #[test]
     fn queues_spread_over_the_data_shards() {

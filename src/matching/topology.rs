@@ -19,7 +19,7 @@ pub trait Topology: Send + Sync + 'static {
     /// Returns shard time in nanoseconds since the epoch. It may go back when this node's clock is corrected.
     fn time(&self) -> i64;
 
-    /// Returns the data shard that the queue hashes to.
+    /// Returns the data shard that the queue hashes to, or the one that stands in while that has no quorum.
     fn shard_of(&self, queue: &QueueKey) -> Option<u32>;
 
     /// Returns the node that leads the shard the queue hashes to, or `None` while its leader is unknown.

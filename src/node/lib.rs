@@ -193,6 +193,9 @@ impl Node {
         backend.dispatcher.configure_all();
         namespaces.open();
         backend.homes.follow(&backend.tasks, &backend.matching);
+        backend
+            .tasks
+            .spawn("stand-ins", backend.homes.clone().stand_in(backend.server.alarms(), backend.matching.clone()));
         backend.tasks.spawn("balance", balance(backend.server.clone()));
         if config.listen.metrics.is_some() {
             backend.tasks.spawn("backlogs", report_backlogs(backend.router.clone(), backend.matching.clone()));

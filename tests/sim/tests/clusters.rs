@@ -158,8 +158,9 @@ fn a_recovered_system_shard_completes_a_deletion() {
 }
 
 #[test]
-fn a_node_starts_although_a_shard_has_no_quorum() {
+fn a_shard_without_a_quorum_stops_no_node_and_no_queue() {
     passes(&["1000714"], "faults");
+    passes(&["1000814"], "faults");
 }
 
 #[test]

@@ -11,7 +11,7 @@ use proto::everstep::admin::v1::{
     ClusterStatusResponse, RemoveNodeRequest, ReplicaStatus, ResyncRequest, SetReplicasRequest, ShardStatus,
     SplitShardsRequest,
 };
-use proto::temporal::api::workflowservice::v1::DescribeTaskQueueRequest;
+use proto::temporal::api::workflowservice::v1::{DescribeTaskQueueRequest, PollWorkflowTaskQueueRequest};
 use statemachine::state::Replicas;
 use statemachine::testing::harness::START;
 use tokio::time::sleep;
@@ -98,16 +98,38 @@ pub async fn restarted_without_a_shard() {
     for &node in &left {
         site.start(node).await;
     }
-    for &node in &left {
-        eventually(40, "progress", async || {
-            let starts = (0..20).map(async |number| {
-                load::start_order(client(node), &format!("order-{node}-{number}"), "nobody").await.is_ok()
-            });
-            join_all(starts).await.contains(&true).then_some(()).ok_or_else(|| format!("n{node} serves no shard"))
-        })
-        .await;
-    }
+    seconds(20).await;
+    join_all(left.iter().map(|&node| serves_all_queues(node))).await;
     come_to_rest(&site).await;
+}
+
+/// Two voters of a data shard fail, one of which leads it, and so is the home of some task queues.
+pub async fn queues_outlast_their_shard() {
+    let site = Site::new(1..=6, None).with_shards(4);
+    let ShardStatus { voters, leader, .. } = come_to_rest(&site).await.shards.swap_remove(1);
+    let lost = [leader, voters.into_iter().find(|node| *node != leader).expect("it has three voters")];
+    faults::inject(lost.map(faults::crash)).await;
+    seconds(15).await;
+    join_all(site.nodes.iter().filter(|node| !lost.contains(node)).map(|&node| serves_all_queues(node))).await;
+    faults::heal();
+    come_to_rest(&site).await;
+}
+
+/// Requires that the node accepts some starts, and hands out the first task of each, on whichever queue.
+async fn serves_all_queues(node: u64) {
+    let served = (0..12).map(async |number| {
+        let name = format!("queue-{node}-{number}");
+        load::start_order(client(node), &name, &name).await.ok()?;
+        let poll = PollWorkflowTaskQueueRequest {
+            namespace: NAMESPACE.into(),
+            task_queue: queue(&name),
+            ..Default::default()
+        };
+        let task = within(20, client(node).poll_workflow_task_queue(poll)).await;
+        require(task.is_ok_and(|task| !task.task_token.is_empty()), "progress", || format!("{name} gives no task"));
+        Some(())
+    });
+    require(join_all(served).await.contains(&Some(())), "progress", || format!("n{node} serves no shard"));
 }
 
 /// A command that commits in every shard does not fail while they are split.

@@ -134,6 +134,7 @@ async fn of_growth(seed: u64) {
         4 if seed % 1000 == 514 => last_replicas::repair_is_interrupted().await,
         4 if seed % 1000 == 614 => growth::resynced_during_splits().await,
         4 if seed % 1000 == 714 => growth::restarted_without_a_shard().await,
+        4 if seed % 1000 == 814 => growth::queues_outlast_their_shard().await,
         4 if seed % 1000 == 404 => last_replicas::term_won_twice(Witness::RunsAlone).await,
         4 if seed % 1000 == 504 => last_replicas::term_won_twice(Witness::IsRemovedAtItsStart).await,
         4 if seed % 1000 == 604 => last_replicas::term_won_twice(Witness::LosesItsVote).await,
