@@ -17,6 +17,8 @@ use super::{fence, schedules, Migration};
 /// Prefix of the keys that migrations write into the data of Temporal's namespaces.
 pub const KEY_PREFIX: &str = "everstep-";
 const SUCCESSOR_KEY: &str = "everstep-successor";
+/// Names the successor once it has taken over.
+const CUT_KEY: &str = "everstep-handed-over";
 /// In the data of the target's namespace: the [`marks`] that Temporal had at the hand-over.
 pub const MARKS_KEY: &str = "everstep-marks-at-source";
 
@@ -81,6 +83,25 @@ pub async fn seal(source: &Server, successor: i64, cut: bool) -> anyhow::Result<
     Ok(sealed.migration.map_or(0, |migration| migration.cut_time))
 }
 
+/// Records that the copy `own` has taken over, after which only force reopens the source. An Everstep source then also keeps to itself
+/// how its own copies of the runs end.
+pub async fn cut(source: &Server, own: i64) -> anyhow::Result<()> {
+    if source.is_everstep() {
+        seal(source, own, true).await?;
+    } else if successor(source).await? == Some(own) && !is_cut_for(source, own).await? {
+        put_data(source, CUT_KEY, own.to_string()).await?;
+    }
+    Ok(())
+}
+
+pub async fn is_cut_for(source: &Server, own: i64) -> anyhow::Result<bool> {
+    if source.is_everstep() {
+        let migration = source.migration().await?.namespace.and_then(|namespace| namespace.migration);
+        return Ok(migration.is_some_and(|sealed| sealed.successor == own && sealed.cut_time != 0));
+    }
+    Ok(data(source, CUT_KEY).await? == Some(own.to_string()))
+}
+
 /// Records the successor of a Temporal namespace. Temporal cannot compare and set, so the importer reads it back after its
 /// last pass, which takes seconds.
 pub async fn record_successor(source: &Server, successor: i64) -> Result<(), Failed> {
@@ -99,7 +120,7 @@ pub async fn reopen(migration: &Migration, own: i64) -> anyhow::Result<Option<i6
     let source = &migration.source;
     if migration.source.is_everstep() {
         source.change_migration(Kind::Unseal(Unseal { successor: own })).await?;
-    } else if successor(source).await? == Some(own) {
+    } else if successor(source).await? == Some(own) && !is_cut_for(source, own).await? {
         put_data(source, SUCCESSOR_KEY, String::new()).await?;
     }
     let successor = successor(source).await?;
@@ -124,8 +145,12 @@ pub async fn reopen_by_force(source: &Server) -> anyhow::Result<()> {
             row.migration.is_none(),
             "{source} has only a copy of the namespace, from an unfinished import or from files"
         );
-    } else if successor(source).await?.is_some() {
-        put_data(source, SUCCESSOR_KEY, String::new()).await.context("cannot forget the successor")?;
+    } else {
+        for key in [CUT_KEY, SUCCESSOR_KEY] {
+            if data(source, key).await?.is_some_and(|value| !value.is_empty()) {
+                put_data(source, key, String::new()).await.context("cannot forget the successor")?;
+            }
+        }
     }
     resume(source).await
 }

@@ -264,6 +264,8 @@ rules! {
     /// A resync can repeat a namespace's sweeps, which a shard that has lost entries may have missed. Retention waits for them.
     /// No execution or message of a deleted namespace reaches a later import with its id.
     SweepsRepeated since V4;
+    /// No `finish` can take an import over from an `undo`, which may be reopening the source.
+    FinalUndo since V4;
 }
 
 /// A format version. A release freezes its newest format, so the first new rule after a release needs a new format.

@@ -21,7 +21,8 @@ use tokio::time::{sleep, sleep_until, Instant};
 
 use super::run::{Copier, Outcome};
 use super::{
-    begin, claim, copier, namespace, record, require_movable, rewind, standalone, standing, with_copies, Standing,
+    begin, claim, copier, is_undone, namespace, record, require_movable, rewind, standalone, standing, with_copies,
+    Standing,
 };
 use crate::lists::Pages;
 use crate::progress::Progress;
@@ -89,10 +90,7 @@ async fn complete(
         owner::may_take_over(migration, epoch).await?,
         "{source} was reopened or restored, or has another target: both may be serving"
     );
-    if source.is_everstep() {
-        // From the cut on, the source keeps to itself how its own copies of the runs end.
-        owner::seal(source, epoch, true).await?;
-    }
+    owner::cut(source, epoch).await?;
     endpoints::copy(migration, report).await?;
     await_waking(&migration.target).await?;
     let at_target = durable::present_obstacle(&migration.target);
@@ -138,6 +136,7 @@ async fn hand_over(
         // the source already, it could not know what this command has closed since.
         let reopened = async {
             match claim(target, epoch, own).await {
+                Err(_) if is_undone(target, epoch).await? => owner::reopen(migration, epoch).await.map(drop),
                 Err(error) if owner::successor(&migration.source).await?.is_some() => Err(error),
                 Err(_) => fence::reopen(&migration.source).await,
                 Ok(_) => owner::reopen(migration, epoch).await.map(drop),
@@ -154,7 +153,7 @@ async fn hand_over(
     target
         .change_import(epoch, Kind::FinishImport(finish))
         .await
-        .context("the source stays closed until you run `finish` or `undo`")?;
+        .context("unless an `undo` has run meanwhile, the source stays closed until you run `finish` or `undo`")?;
     Ok(Some(epoch))
 }
 

@@ -13,16 +13,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{bail, Context};
+use anyhow::{bail, ensure, Context};
 use everstep_base::config::Config;
 use futures::{Stream, StreamExt, TryStreamExt};
 use proto::everstep::migration::v1::op::Kind;
 use proto::everstep::migration::v1::{BeginImport, Claim, CopiedRun, RecordCopy, UndoImport};
 use proto::temporal::api::common::v1::WorkflowExecution;
 use statemachine::limits::Limits;
+use statemachine::migration::UNDO_CLAIM;
 use statemachine::op::NamespaceMetadata;
 use statemachine::state::migration::Stage;
 use statemachine::state::{self};
+use statemachine::system::namespace::is_deleted;
 use statemachine::time::MINUTE;
 
 pub(super) use self::cut::{finish, is_recovered_since_finish, SEALING_TIME};
@@ -43,6 +45,10 @@ use crate::{dropped, schedules, version};
 const CLOSED_LAG_MAX: i64 = 5 * MINUTE;
 /// Requests per second that `finish` sends to the source by default.
 pub const FINISH_RATE: u32 = 2000;
+pub(super) const LOST_HAND_OVER: &str = "`finish` has handed the namespace over, but this target was restored or recovered to an \
+    earlier moment, and its original may be serving. `temporal operator namespace delete` removes this copy. If the original is lost, \
+    run `undo --force` and `finish`; what has run since the hand-over then runs again";
+
 /// Where the target stands with this migration.
 enum Standing {
     NotBegun,
@@ -75,7 +81,7 @@ async fn standing(migration: &Migration) -> anyhow::Result<Standing> {
 /// Returns the target's namespace, if its import has begun and is not finished.
 pub(super) async fn unfinished(migration: &Migration) -> anyhow::Result<state::Namespace> {
     match standing(migration).await? {
-        Standing::Copying(namespace) => Ok(*namespace),
+        Standing::Copying(namespace) => require_no_cut(migration, namespace.import_epoch).await.map(|()| *namespace),
         Standing::NotBegun => {
             let (target, hint) = (&migration.target, "if its copy was deleted, `undo --force` resumes the source");
             bail!("{target} has no import of the namespace {:?}; {hint}", target.namespace)
@@ -93,22 +99,37 @@ async fn require_movable(migration: &Migration, standing: Standing) -> anyhow::R
     version::require_supported(&migration.source)?;
     let own = match standing {
         Standing::NotBegun => None,
-        Standing::Copying(namespace) => Some(namespace.import_epoch),
+        Standing::Copying(namespace) => {
+            require_no_cut(migration, namespace.import_epoch).await?;
+            Some(namespace.import_epoch)
+        }
         Standing::Finished(_) => bail!("{}", finished(migration)),
     };
     owner::require_no_other(migration, own).await
 }
 
+/// Fails if the source was handed over to an import that is unfinished at the target.
+async fn require_no_cut(migration: &Migration, epoch: i64) -> anyhow::Result<()> {
+    ensure!(!owner::is_cut_for(&migration.source, epoch).await?, LOST_HAND_OVER);
+    Ok(())
+}
+
+/// Returns whether the import can no longer be finished, because an `undo` has begun or ended.
+async fn is_undone(target: &Server, epoch: i64) -> anyhow::Result<bool> {
+    let row = target.migration().await?.namespace.filter(|row| row.import_epoch == epoch && !is_deleted(row));
+    Ok(row.is_none_or(|row| row.migration.is_some_and(|migration| migration.claim == UNDO_CLAIM)))
+}
+
 /// Takes the right to finish the import from all other commands, or only from the claim `only_from`.
 async fn claim(target: &Server, epoch: i64, only_from: u64) -> anyhow::Result<u64> {
-    let claim = rand::random::<u64>().max(1);
+    let claim = rand::random_range(1..UNDO_CLAIM);
     target.change_import(epoch, Kind::Claim(Claim { claim, only_from })).await?;
     Ok(claim)
 }
 
 pub(super) async fn undo(migration: &Migration) -> anyhow::Result<bool> {
     let epoch = unfinished(migration).await?.import_epoch;
-    claim(&migration.target, epoch, 0).await?;
+    migration.target.change_import(epoch, Kind::Claim(Claim { claim: UNDO_CLAIM, only_from: 0 })).await?;
     let is_open = owner::reopen_for_undo(migration, epoch).await?;
     migration.target.change_import(epoch, Kind::UndoImport(UndoImport {})).await?;
     Ok(is_open)

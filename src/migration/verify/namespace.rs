@@ -27,10 +27,14 @@ pub async fn check_owner(migration: &Migration, phase: Phase, report: &mut Repor
             let reason = "it has no rate limit of 0 at the source, which can run moved activities";
             report.problem(Problem::new("task queue", &queue, reason));
         }
+        if owner::successor(source).await? == Some(own) && !owner::is_cut_for(source, own).await? {
+            report.problem(of_namespace("the source does not know that `finish` has ended: run it again"));
+        }
+    } else if target.is_everstep() && owner::is_cut_for(source, own).await? {
+        report.problem(of_namespace(crate::to_everstep::LOST_HAND_OVER));
     } else if owner::successor(source).await? == Some(own) {
         report.problem(of_namespace(
-            "`finish` has begun, but not ended, so neither side may serve: run it again, or `undo`. If the target was restored \
-             since, stop its original first",
+            "`finish` has begun, but not ended, so neither side may serve: run it again, or `undo`",
         ));
     }
     Ok(())

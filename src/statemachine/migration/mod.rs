@@ -35,6 +35,8 @@ use crate::{checked, schedule, tables, Context, Format, MemoryKv, Reject, Rule, 
 
 /// Parents that closed this shortly before the last pass apply their close policies again, because the source may not have.
 pub const MESSAGE_TIME: i64 = 15 * crate::time::SECOND;
+/// The claim of every `undo`. That of a `finish` is random.
+pub const UNDO_CLAIM: u64 = u64::MAX;
 
 pub fn decide(ctx: &mut Context<'_, '_>, op: checked::Migration<'_>) -> Decided<answer::Kind> {
     let done = |()| answer::Kind::Done(Done {});

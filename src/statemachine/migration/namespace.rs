@@ -4,14 +4,14 @@ use proto::everstep::migration::v1::{BeginImport, Claim, FinishImport, RecordCop
 use proto::temporal::api::enums::v1::NamespaceState;
 use proto::temporal::api::namespace::v1::{NamespaceConfig, NamespaceInfo};
 
-use super::not_importing;
+use super::{not_importing, UNDO_CLAIM};
 use crate::op::{answer, DeleteNamespace, NamespaceAnswer};
 use crate::reject::{code, Decided};
 use crate::state::migration::Stage;
 use crate::state::{Migration, Namespace, Sweep};
 use crate::system::{namespace, sweep};
 use crate::time::{duration, DAY};
-use crate::{archive, checked, tables, Context, Reject};
+use crate::{archive, checked, tables, Context, Reject, Rule};
 
 fn stage(row: &Namespace) -> Option<Stage> {
     row.migration.map(|migration| migration.stage())
@@ -105,6 +105,9 @@ pub(super) fn claim(ctx: &mut Context<'_, '_>, op: checked::Migration<'_>, claim
     let migration = copying(&mut row, op)?;
     if claim.only_from != 0 && ![claim.only_from, claim.claim].contains(&migration.claim) {
         return Err(overtaken().into());
+    }
+    if ctx.has(Rule::FinalUndo) && migration.claim == UNDO_CLAIM && claim.claim != UNDO_CLAIM {
+        return Err(Reject::failed_precondition("an `undo` has begun: run it to its end, and then copy again").into());
     }
     migration.claim = claim.claim;
     Ok(store(ctx, row))
