@@ -7,20 +7,20 @@
 //! applied, so each message takes effect once.
 //!
 //! Messages to different workflows are delivered concurrently. Messages to the same workflow are delivered in order,
-//! one batch at a time.
+//! one batch at a time. Messages to a shard without a quorum stay in the table, so that they do not hold up the others.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use everstep_cluster::{Router, Target};
+use everstep_cluster::{Alarms, Router, Target};
 use futures::future::{BoxFuture, FutureExt};
 use futures::stream::{FuturesUnordered, StreamExt};
 use statemachine::op::deliver::Later;
 use statemachine::op::{answer, op, AckOutbox, Deliver, Op};
-use statemachine::{split, state, tables, Fault, Rule};
-use tokio::sync::Notify;
+use statemachine::{slot_of, split, state, tables, Fault, Rule, SLOTS};
+use tokio::sync::{watch, Notify};
 use tokio::time::{interval, sleep, Instant, MissedTickBehavior};
 
 /// Maximum number of workflows to which messages are being delivered.
@@ -59,9 +59,8 @@ struct Delivered {
 }
 
 /// Reads new outbox messages, delivers them, and deletes the delivered ones. Runs while this node leads the shard.
-pub(super) async fn deliver(shard: u32, router: Arc<Router>, ready: Arc<Notify>) {
-    let mut sender =
-        OutboxSender { shard, router, after: 0, known: 0, queued: HashMap::new(), under_way: FuturesUnordered::new() };
+pub(super) async fn deliver(shard: u32, router: Arc<Router>, ready: Arc<Notify>, mut alarms: watch::Receiver<Alarms>) {
+    let mut sender = OutboxSender::new(shard, router, BTreeSet::new());
     let (mut applied, mut applied_at) = (Vec::new(), 0);
     let mut acknowledging: Option<BoxFuture<'static, Vec<u64>>> = None;
     let mut scans = interval(SCAN_INTERVAL);
@@ -81,6 +80,10 @@ pub(super) async fn deliver(shard: u32, router: Arc<Router>, ready: Arc<Notify>)
         tokio::select! {
             () = ready.notified() => {}
             _ = scans.tick() => {}
+            Ok(()) = alarms.changed() => {
+                let leaderless = alarms.borrow_and_update().leaderless_shards();
+                sender.skip_shards(&leaderless);
+            }
             () = tokio::task::yield_now(), if has_more => {}
             Some((workflow, delivered)) = sender.under_way.next() => {
                 sender.start_next(workflow, delivered.count);
@@ -105,9 +108,24 @@ struct OutboxSender {
     /// Ids of the undelivered messages for each target workflow, in order. The first batch of each queue is in flight.
     queued: HashMap<TargetWorkflow, VecDeque<u64>>,
     under_way: FuturesUnordered<Delivery>,
+    /// The slots whose messages are left in the table. Unlike its shard, a workflow's slot outlasts a split.
+    skipped: BTreeSet<u16>,
 }
 
 impl OutboxSender {
+    fn new(shard: u32, router: Arc<Router>, skipped: BTreeSet<u16>) -> Self {
+        Self { shard, router, after: 0, known: 0, queued: HashMap::new(), under_way: FuturesUnordered::new(), skipped }
+    }
+
+    /// Leaves out the messages to these shards. After a change, the sender begins again as a new leader would, which keeps the order.
+    fn skip_shards(&mut self, shards: &BTreeSet<u32>) {
+        let slots = if shards.is_empty() { 0..0 } else { 0..SLOTS };
+        let skipped = slots.filter(|slot| shards.contains(&self.router.directory.owner_of(*slot))).collect();
+        if skipped != self.skipped {
+            *self = Self::new(self.shard, self.router.clone(), skipped);
+        }
+    }
+
     /// Reads new outbox messages up to the limits, and starts deliveries to workflows that had none in flight. Returns
     /// whether more rows may be left to read.
     fn read(&mut self) -> bool {
@@ -118,6 +136,9 @@ impl OutboxSender {
         let has_more = new.len() == room;
         for state::Outbox { id, namespace_id, workflow_id, .. } in new {
             self.after = id;
+            if !self.skipped.is_empty() && self.skipped.contains(&slot_of(&namespace_id, &workflow_id)) {
+                continue;
+            }
             self.known += 1;
             let queued = self.queued.entry((namespace_id, workflow_id)).or_insert_with_key(|workflow| {
                 idle.push(workflow.clone());

@@ -67,8 +67,9 @@ pub(super) async fn offer_ready_tasks(shard: u32, context: &LeaderContext, arriv
 }
 
 fn scan(shard: u32, context: &LeaderContext, table: &mut ReadyTable, has_moved: impl Fn(u32) -> bool) {
-    let Some(rows) = context.router.directory.local(shard) else { return };
-    let (is_anew, until) = (table.is_anew, context.router.directory.time(shard) - AGE_MIN);
+    let directory = &context.router.directory;
+    let Some(rows) = directory.local(shard).filter(|_| directory.has_quorum(shard)) else { return };
+    let (is_anew, until) = (table.is_anew, directory.time(shard) - AGE_MIN);
     match blocking::in_place(|| table.scan(&rows)) {
         Ok(mut tasks) if is_anew => {
             tasks.retain(|task| context.matching.shard_of(&task.queue).is_none_or(&has_moved));

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use everstep_base::boxed;
 use everstep_base::config::Config;
 use everstep_cluster::tasks::Tasks;
-use everstep_cluster::{Router, SYSTEM_SHARD};
+use everstep_cluster::{Alarms, Router, SYSTEM_SHARD};
 use everstep_matching::{Matching, Task};
 use futures::future::BoxFuture;
-use tokio::sync::{mpsc, Notify};
+use tokio::sync::{mpsc, watch, Notify};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::deadlines::{keep_deadlines, Alarm};
@@ -168,6 +168,7 @@ pub type ShardWork = Arc<dyn Fn(u32, Arc<Notify>) -> BoxFuture<'static, ()> + Se
 #[derive(Clone)]
 pub struct LeaderContext {
     pub router: Arc<Router>,
+    pub alarms: watch::Receiver<Alarms>,
     pub matching: Matching,
     pub callbacks: Arc<CallbackSender>,
     pub nexus: Arc<NexusSender>,
@@ -221,8 +222,8 @@ impl LedShard {
         .map(Arc::clone);
         let router = context.router.clone();
         tasks.restart_until("deadlines", stop, move || keep_deadlines(shard, router.clone(), alarm.clone()));
-        let router = context.router.clone();
-        tasks.restart_until("outbox", stop, move || deliver(shard, router.clone(), outbox.clone()));
+        let (router, alarms) = (context.router.clone(), context.alarms.clone());
+        tasks.restart_until("outbox", stop, move || deliver(shard, router.clone(), outbox.clone(), alarms.clone()));
         let (router, sender) = (context.router.clone(), context.callbacks.clone());
         tasks.restart_until("callbacks", stop, move || {
             send_due(shard, router.clone(), sender.clone(), callbacks.clone())

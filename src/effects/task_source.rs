@@ -32,8 +32,10 @@ impl ReadyTaskSource {
         Self { directory, requests }
     }
 
+    /// Leaves out the shards that have lost their quorum, whose tasks cannot start.
     fn led_shards(&self) -> Vec<(u32, ReadView)> {
-        let shards = self.directory.data_shards().into_iter().filter(|&shard| self.directory.leads(shard));
+        let leads = |&shard: &u32| self.directory.leads(shard) && self.directory.has_quorum(shard);
+        let shards = self.directory.data_shards().into_iter().filter(leads);
         shards.filter_map(|shard| Some((shard, self.directory.local(shard)?))).collect()
     }
 }

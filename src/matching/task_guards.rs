@@ -25,7 +25,7 @@ impl UnstartedTask {
         *self.task.take().expect("a task is taken once")
     }
 
-    /// Drops a task that no longer exists, for example because its workflow has closed. It does not count against the
+    /// Drops a task that cannot start, for example because its workflow has closed. It does not count against the
     /// queue's rate limit.
     pub fn refused(self) {
         let matching = self.matching.clone();

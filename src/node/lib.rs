@@ -409,6 +409,7 @@ impl Backend {
         let nexus = NexusSender::new(router.clone(), matching.clone(), config.clone());
         let context = LeaderContext {
             router: router.clone(),
+            alarms: server.alarms(),
             matching: matching.clone(),
             callbacks,
             nexus: nexus.clone(),

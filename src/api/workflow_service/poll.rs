@@ -8,6 +8,7 @@
 //! The worker may disconnect at any point. `UnstartedTask` and `UndeliveredTask` are guards that return the task to
 //! matching when they are dropped, so that another worker gets it.
 
+use std::future::{pending, Future};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -15,7 +16,8 @@ use everstep_auth::Grant;
 use everstep_base::telemetry::tasks::{self, Poll};
 use everstep_base::telemetry::traces;
 use everstep_cluster::Target;
-use everstep_matching::{PollRequest, PollResult, Started, UndeliveredTask, UnstartedTask};
+use everstep_matching::{PollRequest, PollResult, Started, Task, UndeliveredTask, UnstartedTask};
+use futures::FutureExt;
 use prost_types::Timestamp;
 use proto::temporal::api::enums::v1::TaskQueueKind;
 use proto::temporal::api::taskqueue::v1::{PollerScalingDecision, TaskQueue};
@@ -28,7 +30,7 @@ use statemachine::op::op::Kind;
 use statemachine::op::{answer, Op, Poller, StartTask, TaskRef};
 use statemachine::reject::code;
 use statemachine::time::nanos_of_timestamp;
-use statemachine::{QueueKey, Reject, TaskType};
+use statemachine::{slot_of, QueueKey, Reject, TaskType};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -261,9 +263,21 @@ pub(super) async fn wait<T: Answer>(
                 (more_pollers, backlog) = (started.more_pollers, started.backlog);
                 T::of_started(frontend, *started, times.start).await
             }
+            // The oldest tasks may be those of a shard without a quorum, and must not keep the workers from the others. The
+            // shard offers them again when it is back.
+            PollResult::Task(unstarted) if until_leaderless(frontend, &unstarted).now_or_never().is_some() => {
+                unstarted.refused();
+                continue;
+            }
             PollResult::Task(unstarted) => {
                 (more_pollers, backlog) = (unstarted.more_pollers, unstarted.backlog);
-                T::of_unstarted(frontend, unstarted, &request.poller, times.start).await
+                let leaderless = until_leaderless(frontend, &unstarted);
+                tokio::select! {
+                    biased;
+                    answered = T::of_unstarted(frontend, unstarted, &request.poller, times.start) => answered,
+                    // The start may still be committed, so the poll's request id cannot be used for another.
+                    () = leaderless => return Ok(T::default()),
+                }
             }
         };
         if let Some(mut answer) = settle(answered, times.poll).await? {
@@ -273,6 +287,16 @@ pub(super) async fn wait<T: Answer>(
             }
             measured.polled(Poll::Task, begun.elapsed());
             return Ok(answer);
+        }
+    }
+}
+
+/// Waits until the task's shard has lost its quorum. Queries and Nexus tasks are not started in a shard.
+fn until_leaderless<'f>(frontend: &'f Frontend, task: &Task) -> impl Future<Output = ()> + 'f {
+    match task.query {
+        Some(_) => pending().left_future(),
+        None => {
+            frontend.server.until_leaderless(slot_of(&task.task.namespace_id, &task.task.workflow_id)).right_future()
         }
     }
 }

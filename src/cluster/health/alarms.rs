@@ -110,6 +110,16 @@ impl Server {
         self.alarms.borrow().has_withdrawn
     }
 
+    /// Waits until the shard of a slot has had no leader for several seconds.
+    pub async fn until_leaderless(&self, slot: u16) {
+        let is_leaderless = |alarms: &Alarms| {
+            let shard = self.directory.owner_of(slot);
+            // An alarm outlasts its cause until the next health check.
+            alarms.lasting.contains(&Alarm::LeaderlessShard(shard)) && !self.directory.has_quorum(shard)
+        };
+        self.alarms().wait_for(is_leaderless).await.expect("the server has the sender");
+    }
+
     /// Sets whether this node is [`crate::ReadOnly::Unchecked`], and therefore does not serve.
     pub fn set_unchecked(&self, is_unchecked: bool) {
         self.directory.set_unchecked(is_unchecked);

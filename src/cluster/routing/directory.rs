@@ -290,6 +290,11 @@ impl Directory {
         self.group(shard).is_some_and(|group| group.is_leader())
     }
 
+    /// Returns whether this node's replica has a working leader. A leader that has lost its quorum still [`Self::leads`].
+    pub fn has_quorum(&self, shard: u32) -> bool {
+        self.replica(shard).is_some_and(|group| group.has_leader())
+    }
+
     /// Returns the shard's time on this node, in nanoseconds since the epoch.
     pub fn time(&self, shard: u32) -> i64 {
         self.group(shard).map_or_else(crate::now, |group| everstep_base::clock::in_shard(group.earliest_time()))

@@ -113,13 +113,7 @@ fn decide(task: &PollWorkflowTaskQueueResponse, id: &str, name: &str) -> Option<
             Attributes::CompleteWorkflowExecutionCommandAttributes(Default::default()),
         )
     } else if has(EventType::ActivityTaskCompleted) && !has(EventType::StartChildWorkflowExecutionInitiated) {
-        let child = command::StartChildWorkflowExecutionCommandAttributes {
-            workflow_id: format!("{id}-payment"),
-            workflow_type: Some(WorkflowType { name: "Payment".into() }),
-            task_queue: queue(&format!("{name}-children")),
-            ..Default::default()
-        };
-        (CommandType::StartChildWorkflowExecution, Attributes::StartChildWorkflowExecutionCommandAttributes(child))
+        return Some(start_child(&format!("{id}-payment"), &format!("{name}-children")));
     } else if has(EventType::ChildWorkflowExecutionCompleted) && !has(EventType::TimerStarted) {
         let timer = command::StartTimerCommandAttributes { timer_id: "1".into(), start_to_fire_timeout: time(1) };
         (CommandType::StartTimer, Attributes::StartTimerCommandAttributes(timer))
@@ -127,4 +121,15 @@ fn decide(task: &PollWorkflowTaskQueueResponse, id: &str, name: &str) -> Option<
         return None;
     };
     Some(Command { command_type: kind.into(), attributes: Some(attributes), ..Default::default() })
+}
+
+pub fn start_child(id: &str, name: &str) -> Command {
+    let child = command::StartChildWorkflowExecutionCommandAttributes {
+        workflow_id: id.into(),
+        workflow_type: Some(WorkflowType { name: "Payment".into() }),
+        task_queue: queue(name),
+        ..Default::default()
+    };
+    let attributes = Some(Attributes::StartChildWorkflowExecutionCommandAttributes(child));
+    Command { command_type: CommandType::StartChildWorkflowExecution.into(), attributes, ..Default::default() }
 }

@@ -164,6 +164,13 @@ fn a_shard_without_a_quorum_stops_no_node_and_no_queue() {
 }
 
 #[test]
+fn the_tasks_and_messages_of_a_shard_without_a_quorum_hold_up_no_others() {
+    passes(&["1000924"], "faults");
+    passes(&["1000914"], "faults");
+    passes(&["1003914"], "faults");
+}
+
+#[test]
 fn the_seal_of_an_export_outlasts_a_recovery_and_a_restore() {
     for seed in ["1000637", "1000647", "1000657"] {
         passes(&[seed], "faults");

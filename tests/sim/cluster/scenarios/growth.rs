@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use everstep_backup::RestoreOptions;
-use everstep_base::simulation::DiskAccess;
 use everstep_cluster::{has_planned_voters, problems, splits};
 use everstep_storage::ReplicaDirectory;
 use futures::future::join_all;
@@ -11,7 +10,6 @@ use proto::everstep::admin::v1::{
     ClusterStatusResponse, RemoveNodeRequest, ReplicaStatus, ResyncRequest, SetReplicasRequest, ShardStatus,
     SplitShardsRequest,
 };
-use proto::temporal::api::workflowservice::v1::{DescribeTaskQueueRequest, PollWorkflowTaskQueueRequest};
 use statemachine::state::Replicas;
 use statemachine::testing::harness::START;
 use tokio::time::sleep;
@@ -19,10 +17,9 @@ use tokio::time::sleep;
 use super::failover::{self, CLOCK_ERROR};
 use super::mishaps::{backup_catches_up, episode};
 use crate::faults::{self, DiskFault, Fault, LinkFault};
-use crate::load::{self, Load};
+use crate::load::Load;
 use crate::operator::{admin, bring_up, eventually, seconds, status, within};
 use crate::site::Site;
-use crate::workers::{client, queue, NAMESPACE};
 use crate::world::{self, percent, pick, require};
 use crate::{checks, machines};
 
@@ -82,54 +79,6 @@ pub(super) async fn come_to_rest(site: &Site) -> ClusterStatusResponse {
         has_planned_voters(&status).then_some(status).ok_or_else(|| "replicas have yet to move".to_owned())
     })
     .await
-}
-
-/// After a power cut, two voters of a data shard stay off. The other nodes start, and serve the shards that have a quorum.
-pub async fn restarted_without_a_shard() {
-    let site = Site::new(1..=6, pick(&[None, Some(1)])).with_shards(4);
-    let shards = come_to_rest(&site).await.shards;
-    let lost = shards[1].voters[..2].to_vec();
-    let has_quorum = |shard: &ShardStatus| lost.iter().any(|node| !shard.voters.contains(node));
-    require(shards[2..].iter().any(has_quorum), "scenario", || format!("all shards need {lost:?}"));
-    faults::inject(site.nodes.iter().copied().map(Fault::PoweredOff)).await;
-    seconds(10).await;
-    faults::heal();
-    let left = Vec::from_iter(site.nodes.iter().copied().filter(|node| !lost.contains(node)));
-    for &node in &left {
-        site.start(node).await;
-    }
-    seconds(20).await;
-    join_all(left.iter().map(|&node| serves_all_queues(node))).await;
-    come_to_rest(&site).await;
-}
-
-/// Two voters of a data shard fail, one of which leads it, and so is the home of some task queues.
-pub async fn queues_outlast_their_shard() {
-    let site = Site::new(1..=6, None).with_shards(4);
-    let ShardStatus { voters, leader, .. } = come_to_rest(&site).await.shards.swap_remove(1);
-    let lost = [leader, voters.into_iter().find(|node| *node != leader).expect("it has three voters")];
-    faults::inject(lost.map(faults::crash)).await;
-    seconds(15).await;
-    join_all(site.nodes.iter().filter(|node| !lost.contains(node)).map(|&node| serves_all_queues(node))).await;
-    faults::heal();
-    come_to_rest(&site).await;
-}
-
-/// Requires that the node accepts some starts, and hands out the first task of each, on whichever queue.
-async fn serves_all_queues(node: u64) {
-    let served = (0..12).map(async |number| {
-        let name = format!("queue-{node}-{number}");
-        load::start_order(client(node), &name, &name).await.ok()?;
-        let poll = PollWorkflowTaskQueueRequest {
-            namespace: NAMESPACE.into(),
-            task_queue: queue(&name),
-            ..Default::default()
-        };
-        let task = within(20, client(node).poll_workflow_task_queue(poll)).await;
-        require(task.is_ok_and(|task| !task.task_token.is_empty()), "progress", || format!("{name} gives no task"));
-        Some(())
-    });
-    require(join_all(served).await.contains(&Some(())), "progress", || format!("n{node} serves no shard"));
 }
 
 /// A command that commits in every shard does not fail while they are split.
@@ -314,26 +263,6 @@ pub async fn full_cluster_grows() {
     })
     .await;
     require(failover::writes(&site).await, "progress", || "the grown cluster takes no start".into());
-}
-
-/// A backlog is whole or an error, also while a shard has no quorum.
-pub async fn backlog_without_a_shard() {
-    let site = Site::new(1..=5, None).with_one_shard();
-    let ShardStatus { voters, leader, .. } = come_to_rest(&site).await.shards.pop().expect("there are shards");
-    let node = site.nodes.iter().copied().find(|node| !voters.contains(node)).expect("three of five are voters");
-    load::start_order(client(node), "order", "nobody").await.expect("all works");
-    let backlog = async || {
-        let (namespace, task_queue) = (NAMESPACE.into(), queue("nobody"));
-        let request = DescribeTaskQueueRequest { namespace, task_queue, report_stats: true, ..Default::default() };
-        within(10, client(node).describe_task_queue(request)).await.ok()?.stats.map(|it| it.approximate_backlog_count)
-    };
-    require(backlog().await == Some(1), "truth", || "the backlog is wrong".into());
-    faults::inject([Fault::Disk(leader, DiskFault::Hangs(Some(DiskAccess::LogSync)))]).await;
-    seconds(12).await;
-    require(backlog().await == Some(1), "truth", || "a stalled leader spoils the backlog".into());
-    faults::inject(voters[..2].iter().copied().map(faults::crash)).await;
-    seconds(5).await;
-    require(backlog().await.is_none_or(|tasks| tasks == 1), "truth", || "the backlog lacks a shard".into());
 }
 
 pub async fn with_a_standby() {

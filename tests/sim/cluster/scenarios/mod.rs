@@ -12,6 +12,7 @@ mod member_files;
 mod mishaps;
 mod missed_sweeps;
 mod only_voters;
+mod outages;
 mod recoveries;
 mod rival_recoveries;
 mod settings;
@@ -133,15 +134,17 @@ async fn of_growth(seed: u64) {
         4 if seed % 1000 == 314 => last_replicas::successor_fails().await,
         4 if seed % 1000 == 514 => last_replicas::repair_is_interrupted().await,
         4 if seed % 1000 == 614 => growth::resynced_during_splits().await,
-        4 if seed % 1000 == 714 => growth::restarted_without_a_shard().await,
-        4 if seed % 1000 == 814 => growth::queues_outlast_their_shard().await,
+        4 if seed % 1000 == 714 => outages::restarted_without_a_shard().await,
+        4 if seed % 1000 == 814 => outages::queues_outlast_their_shard().await,
+        4 if seed % 1000 == 914 => outages::backlog_outlasts_a_shard(seed / 1000 % 2 == 0).await,
+        4 if seed % 1000 == 924 => outages::messages_outlast_a_shard().await,
         4 if seed % 1000 == 404 => last_replicas::term_won_twice(Witness::RunsAlone).await,
         4 if seed % 1000 == 504 => last_replicas::term_won_twice(Witness::IsRemovedAtItsStart).await,
         4 if seed % 1000 == 604 => last_replicas::term_won_twice(Witness::LosesItsVote).await,
         4 if seed % 1000 == 704 => last_replicas::term_won_twice(Witness::IsRemoved).await,
         4 if seed % 100 == 14 => growth::restored_node_is_joined_without_room().await,
         4 if seed % 100 == 24 => growth::full_cluster_grows().await,
-        4 if seed % 100 == 34 => growth::backlog_without_a_shard().await,
+        4 if seed % 100 == 34 => outages::backlog_without_a_shard().await,
         4 if seed % 100 == 44 => revived(Ending::Return).await,
         4 if seed % 100 == 94 => revived(Ending::Crash).await,
         4 if seed % 100 == 84 => revived(Ending::AreRemoved).await,
