@@ -39,11 +39,13 @@ pub struct DispatcherParts {
 pub struct EffectDispatcher {
     parts: DispatcherParts,
     shard_leaders: Mutex<HashMap<u32, ShardLeader>>,
+    /// Held while queues are configured, so that older rows cannot overtake newer ones.
+    configuring: Mutex<()>,
 }
 
 impl EffectDispatcher {
     pub fn new(parts: DispatcherParts) -> Arc<Self> {
-        Arc::new(Self { parts, shard_leaders: Mutex::default() })
+        Arc::new(Self { parts, shard_leaders: Mutex::default(), configuring: Mutex::default() })
     }
 
     /// Delivers a task that was started for a reserved poller, if the poller waits on this node.
@@ -55,6 +57,7 @@ impl EffectDispatcher {
 
     /// Updates matching after a queue's configuration has changed.
     fn configure(&self, queue: QueueKey) {
+        let _configuring = self.configuring.lock();
         let Some(rows) = self.parts.directory.local(SYSTEM_SHARD) else { return };
         match tables::queue_config(&rows, &queue) {
             Ok(row) => self.parts.matching.configure(vec![(queue, row.unwrap_or_default())]),
@@ -62,9 +65,10 @@ impl EffectDispatcher {
         }
     }
 
-    /// Reads the live settings and the configuration of all queues, after the node has started or installed a snapshot of the
-    /// system shard.
+    /// Reads the live settings and the configuration of all queues, after the node has opened the system shard or installed a
+    /// snapshot of it.
     pub fn configure_all(&self) {
+        let _configuring = self.configuring.lock();
         self.parts.directory.update_settings();
         let Some(rows) = self.parts.directory.local(SYSTEM_SHARD) else { return };
         match tables::queue_configs(&rows, None, usize::MAX) {

@@ -190,7 +190,6 @@ impl Node {
         }
         warn_about_data_shards(&config, &backend.router);
 
-        backend.dispatcher.configure_all();
         namespaces.open();
         backend.homes.follow(&backend.tasks, &backend.matching);
         backend
@@ -446,7 +445,7 @@ impl Backend {
         let rebuilt = backup::rebuild_own_shards(self.server.clone(), storages.source_keys.clone());
         self.tasks.spawn("shards from the backup", rebuilt);
         let is_new = !self.groups.has_data(SYSTEM_SHARD);
-        bootstrap(&self.server, plan).await?;
+        bootstrap(&self.server, plan, &|| self.dispatcher.configure_all()).await?;
         self.tasks.spawn("standby", backup::follow(self.server.clone(), storages.source_keys));
         let fence = storages.own.map(|storage| backup::Fence { storage, server: self.server.clone() });
         if self.server.neglects_lease(is_new).await? {

@@ -84,8 +84,13 @@ pub enum BootstrapError {
 }
 
 /// Returns when this node has its replicas, every shard with a quorum has had time to elect a leader, and the first namespaces exist.
+/// The node may lead data shards long before that. `on_open` runs before it can, once the system shard's rows can be read.
 #[boxed]
-pub async fn bootstrap(server: &Arc<Server>, plan: &Bootstrap) -> Result<(), BootstrapError> {
+pub async fn bootstrap(
+    server: &Arc<Server>,
+    plan: &Bootstrap,
+    on_open: &(dyn Fn() + Sync),
+) -> Result<(), BootstrapError> {
     let (earlier, members) = check_directory(server, plan).await?;
     // These tasks call other nodes, which refuse a call without the origin. They cannot wait for the end of bootstrap,
     // because a joining node may lead a shard before it serves.
@@ -115,6 +120,7 @@ pub async fn bootstrap(server: &Arc<Server>, plan: &Bootstrap) -> Result<(), Boo
     let system = server.start_shard(SYSTEM_SHARD).await?;
     server.write_note(Note::Started, String::new()).await?;
     server.directory.row_versions.cluster_changed();
+    on_open();
     if let Some(cluster) = stored(server)? {
         check(&cluster, plan)?;
         // The stored record names the data shards, so all shards can elect their leaders at the same time.

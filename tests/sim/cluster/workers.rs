@@ -42,7 +42,7 @@ pub fn queue(name: &str) -> Option<TaskQueue> {
 #[derive(Default)]
 pub struct Handed {
     runs: BTreeMap<String, String>,
-    attempts: BTreeSet<(String, i32)>,
+    pub attempts: BTreeSet<(String, i32)>,
     /// Describes each attempt of an activity that was given out twice, and each workflow with a second run.
     pub doubled: Vec<String>,
 }

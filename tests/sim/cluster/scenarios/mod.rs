@@ -136,7 +136,7 @@ async fn of_growth(seed: u64) {
         4 if seed % 1000 == 614 => growth::resynced_during_splits().await,
         4 if seed % 1000 == 714 => outages::restarted_without_a_shard().await,
         4 if seed % 1000 == 814 => outages::queues_outlast_their_shard().await,
-        4 if seed % 1000 == 914 => outages::backlog_outlasts_a_shard(seed / 1000 % 2 == 0).await,
+        4 if seed % 1000 == 914 => outages::backlog_outlasts_a_shard((seed / 1000).is_multiple_of(2)).await,
         4 if seed % 1000 == 924 => outages::messages_outlast_a_shard().await,
         4 if seed % 1000 == 404 => last_replicas::term_won_twice(Witness::RunsAlone).await,
         4 if seed % 1000 == 504 => last_replicas::term_won_twice(Witness::IsRemovedAtItsStart).await,

@@ -1,17 +1,22 @@
 //! A data shard loses its quorum, while the others keep theirs.
 
+use std::cell::RefCell;
 use std::collections::BTreeSet;
+use std::rc::Rc;
 use std::time::Duration;
 
 use everstep_base::simulation::DiskAccess;
 use futures::future::join_all;
 use proto::everstep::admin::v1::ShardStatus;
 use proto::temporal::api::command::v1::Command;
+use proto::temporal::api::enums::v1::TaskQueueType;
+use proto::temporal::api::workflowservice::v1::update_task_queue_config_request::RateLimitUpdate;
 use proto::temporal::api::workflowservice::v1::{
     DescribeNamespaceRequest, DescribeTaskQueueRequest, PollWorkflowTaskQueueRequest,
-    RespondWorkflowTaskCompletedRequest,
+    RespondWorkflowTaskCompletedRequest, UpdateTaskQueueConfigRequest,
 };
 use statemachine::slot_of;
+use tokio::task::spawn_local;
 use tokio::time::timeout;
 
 use super::growth::come_to_rest;
@@ -19,26 +24,58 @@ use crate::faults::{self, DiskFault, Fault};
 use crate::load;
 use crate::operator::{seconds, within};
 use crate::site::Site;
-use crate::workers::{client, queue, start_child, NAMESPACE};
+use crate::workers::{client, queue, start_child, work, Handed, NAMESPACE};
 use crate::world::{pick, require};
 
-/// After a power cut, two voters of a data shard stay off. The other nodes start, and serve the shards that have a quorum.
+/// After a power cut, two voters of a data shard stay off. The other nodes start, and serve the shards that have a quorum. Paused
+/// queues stay so, also at a home that is still starting.
 pub async fn restarted_without_a_shard() {
     let site = Site::new(1..=6, pick(&[None, Some(1)])).with_shards(4);
     let shards = come_to_rest(&site).await.shards;
     let lost = shards[1].voters[..2].to_vec();
     let has_quorum = |shard: &ShardStatus| lost.iter().any(|node| !shard.voters.contains(node));
     require(shards[2..].iter().any(has_quorum), "scenario", || format!("all shards need {lost:?}"));
+    let left = Vec::from_iter(site.nodes.iter().copied().filter(|node| !lost.contains(node)));
+    let handed = Rc::<RefCell<Handed>>::default();
+    let paused = Vec::from_iter((0..8).map(|number| format!("paused-{number}")));
+    join_all(paused.iter().map(|name| pause_activities(left[0], name))).await;
+    // A setting reaches the other nodes with the next heartbeat.
+    seconds(1).await;
+    for name in paused {
+        for number in 0..3 {
+            load::start_order(client(left[0]), &format!("{name}-{number}"), &name).await.expect("all works");
+        }
+        spawn_local(work(left[0], name, handed.clone()));
+    }
+    seconds(1).await;
     faults::inject(site.nodes.iter().copied().map(Fault::PoweredOff)).await;
     seconds(10).await;
     faults::heal();
-    let left = Vec::from_iter(site.nodes.iter().copied().filter(|node| !lost.contains(node)));
     for &node in &left {
         site.start(node).await;
     }
-    seconds(20).await;
+    // A leader that restarts at once may lead again before it serves.
+    for &node in &left[1..] {
+        seconds(7).await;
+        faults::inject([Fault::Killed(node)]).await;
+        faults::heal();
+        site.start(node).await;
+    }
+    seconds(12).await;
+    require(handed.borrow().attempts.is_empty(), "limits", || "a paused queue has given out an activity".into());
     join_all(left.iter().map(|&node| serves_all_queues(node))).await;
     come_to_rest(&site).await;
+}
+
+async fn pause_activities(node: u64, name: &str) {
+    let request = UpdateTaskQueueConfigRequest {
+        namespace: NAMESPACE.into(),
+        task_queue: name.into(),
+        task_queue_type: TaskQueueType::Activity.into(),
+        update_queue_rate_limit: Some(RateLimitUpdate { rate_limit: Some(Default::default()), ..Default::default() }),
+        ..Default::default()
+    };
+    within(10, client(node).update_task_queue_config(request)).await.expect("all works");
 }
 
 /// Two voters of a data shard fail, one of which leads it, and so is the home of some task queues.
