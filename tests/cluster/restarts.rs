@@ -1,7 +1,11 @@
-//! Tests the restart of a single node by the supervisor of `everstep dev`.
+//! Tests the restart of a single node.
 
 use std::time::Duration;
 
+use everstep::node::Node;
+use futures::future::join_all;
+use proto::everstep::admin::v1::admin_client::AdminClient;
+use proto::everstep::admin::v1::GreetRequest;
 use proto::grpc::health::v1::health_check_response::ServingStatus;
 use proto::grpc::health::v1::health_client::HealthClient;
 use proto::grpc::health::v1::HealthCheckRequest;
@@ -12,6 +16,7 @@ use proto::temporal::api::workflowservice::v1::DescribeNamespaceRequest;
 use tonic::Code;
 
 use crate::dev::Cluster;
+use crate::in_process::configs_of;
 
 pub async fn until(what: &str, holds: impl AsyncFn() -> bool) {
     testkit::until(what, Duration::from_secs(60), holds).await;
@@ -39,5 +44,28 @@ async fn a_deleted_namespace_stays_deleted() {
         let mut client = WorkflowServiceClient::connect(format!("http://{address}")).await.expect("it serves");
         let request = DescribeNamespaceRequest { namespace: "default".into(), ..Default::default() };
         assert_eq!(client.describe_namespace(request).await.err().map(|status| status.code()), Some(Code::NotFound));
+    }
+}
+
+/// Otherwise its empty peers would found a cluster beside it, or refuse to start.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_with_data_never_answers_like_an_empty_one() {
+    let directory = testkit::tempdir();
+    let config = configs_of(1, directory.path()).remove(0);
+    let greet_until_open = async |_| {
+        let connect = async || AdminClient::connect(format!("http://{}", config.listen.peer)).await;
+        let mut admin = testkit::until_ok("the node listens", Duration::from_secs(20), connect).await;
+        loop {
+            let its = admin.greet(GreetRequest::default()).await.expect("it answers").into_inner();
+            if !its.opening {
+                return its.cluster_id;
+            }
+        }
+    };
+    Node::start(config.clone()).await.expect("it starts").shutdown().await;
+    for _ in 0..8 {
+        let (node, named) = tokio::join!(Node::start(config.clone()), join_all((0..16).map(&greet_until_open)));
+        assert_eq!(named, [config.cluster_id.as_str(); 16]);
+        node.expect("it starts").shutdown().await;
     }
 }

@@ -24,6 +24,8 @@ const DOWN_AFTER: Duration = Duration::from_secs(5);
 impl AdminService {
     pub(super) async fn greet(&self, request: admin::GreetRequest) -> Result<admin::GreetResponse, Status> {
         let node = request.node_id;
+        // Read before the rows, or a node that opens its data meanwhile would claim to have none.
+        let opening = self.server.is_opening();
         let rows = self.server.directory.rows();
         let member = rows.members.get(&node);
         let origin = self.server.directory.peers.identity().origin();
@@ -47,7 +49,7 @@ impl AdminService {
             && member.is_some_and(|member| member.incarnation == request.incarnation);
         if is_member && !request.peer_address.is_empty() {
             self.server.directory.peers.addresses().set_reported(node, &request.peer_address);
-        } else if is_ours && self.server.is_opening() {
+        } else if is_ours && opening {
             self.server.directory.peers.addresses().set_claimed(node, &request.peer_address);
         }
         if self.server.directory.peers.node(node).is_some() {
@@ -76,7 +78,7 @@ impl AdminService {
             recovered_from,
             accepts_writes: self.server.accepts_writes(),
             splits,
-            opening: cluster.is_none() && self.server.is_opening(),
+            opening: opening && cluster.is_none(),
             cluster_id: cluster.map(|cluster| cluster.cluster_id.clone()).unwrap_or_default(),
             known: rows.nodes.contains(&node),
             state: state.into(),
