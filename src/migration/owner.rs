@@ -1,7 +1,8 @@
 //! Sees to it that a namespace is handed to one target only.
 //!
 //! The source records its *successor*, a number that identifies one copy: an Everstep cluster in its seal, and Temporal in
-//! the namespace's data. Only that copy's `undo` reopens the source.
+//! the namespace's data. Only that copy's `undo` reopens the source. A restore of the target has the same copy, so the source's
+//! data also names the target's cluster.
 
 use std::collections::BTreeSet;
 
@@ -17,6 +18,8 @@ use super::{fence, schedules, Migration};
 /// Prefix of the keys that migrations write into the data of Temporal's namespaces.
 pub const KEY_PREFIX: &str = "everstep-";
 const SUCCESSOR_KEY: &str = "everstep-successor";
+/// The UUID of the Everstep cluster at which the latest `finish` has begun.
+const CLUSTER_KEY: &str = "everstep-successor-cluster";
 /// Names the successor once it has taken over.
 const CUT_KEY: &str = "everstep-handed-over";
 /// In the data of the target's namespace: the [`marks`] that Temporal had at the hand-over.
@@ -102,14 +105,40 @@ pub async fn is_cut_for(source: &Server, own: i64) -> anyhow::Result<bool> {
     Ok(data(source, CUT_KEY).await? == Some(own.to_string()))
 }
 
-/// Records the successor of a Temporal namespace. Temporal cannot compare and set, so the importer reads it back after its
-/// last pass, which takes seconds.
-pub async fn record_successor(source: &Server, successor: i64) -> Result<(), Failed> {
-    put_data(source, SUCCESSOR_KEY, successor.to_string()).await
+/// Returns whether the copy `own`, which is unfinished at the target, may be serving in a cluster from which the target stems.
+pub async fn may_serve_elsewhere(migration: &Migration, own: i64) -> anyhow::Result<bool> {
+    Ok(is_cut_for(&migration.source, own).await? || has_begun_elsewhere(migration, own).await?)
+}
+
+async fn has_begun_elsewhere(migration: &Migration, own: i64) -> anyhow::Result<bool> {
+    let Some(cluster) = migration.target.cluster() else { return Ok(false) };
+    let recorded = data(&migration.source, CLUSTER_KEY).await?;
+    Ok(recorded.is_some_and(|uuid| uuid != cluster) && successor(&migration.source).await? == Some(own))
+}
+
+/// Records the copy `own` and its cluster as the successor of a Temporal namespace. Temporal cannot compare and set, so the
+/// importer reads them back after its last pass, which takes seconds.
+pub async fn record_successor(migration: &Migration, own: i64) -> Result<(), Failed> {
+    let cluster = migration.target.cluster().unwrap_or_default().into();
+    put_all_data(&migration.source, [(SUCCESSOR_KEY, own.to_string()), (CLUSTER_KEY, cluster)]).await
+}
+
+/// Seals an Everstep source for the copy `own` in the target's cluster. The namespace's data cannot change afterwards.
+pub async fn seal_for_cluster(migration: &Migration, own: i64) -> anyhow::Result<()> {
+    let source = &migration.source;
+    if source.migration().await?.namespace.is_some_and(|row| row.migration.is_none()) {
+        put_data(source, CLUSTER_KEY, migration.target.cluster().unwrap_or_default().into()).await?;
+    }
+    seal(source, own, false).await.map(drop)
 }
 
 pub async fn put_data(server: &Server, key: &str, value: String) -> Result<(), Failed> {
-    let update_info = Some(UpdateNamespaceInfo { data: [(key.into(), value)].into(), ..Default::default() });
+    put_all_data(server, [(key, value)]).await
+}
+
+async fn put_all_data<const N: usize>(server: &Server, data: [(&str, String); N]) -> Result<(), Failed> {
+    let data = data.map(|(key, value)| (key.into(), value)).into();
+    let update_info = Some(UpdateNamespaceInfo { data, ..Default::default() });
     let request = UpdateNamespaceRequest { namespace: server.namespace.clone(), update_info, ..Default::default() };
     server.call(request).await.map(drop)
 }
@@ -118,7 +147,10 @@ pub async fn put_data(server: &Server, key: &str, value: String) -> Result<(), F
 /// been handed over, this changes nothing, and returns the successor.
 pub async fn reopen(migration: &Migration, own: i64) -> anyhow::Result<Option<i64>> {
     let source = &migration.source;
-    if migration.source.is_everstep() {
+    if has_begun_elsewhere(migration, own).await? {
+        return Ok(Some(own));
+    }
+    if source.is_everstep() {
         source.change_migration(Kind::Unseal(Unseal { successor: own })).await?;
     } else if successor(source).await? == Some(own) && !is_cut_for(source, own).await? {
         put_data(source, SUCCESSOR_KEY, String::new()).await?;

@@ -393,6 +393,11 @@ impl Server {
         self.call(own::GetMigrationRequest { namespace: self.namespace.clone(), ..Default::default() }).await
     }
 
+    /// Returns the UUID of an Everstep cluster that has answered. Version 0.3.0 does not tell.
+    pub fn cluster(&self) -> Option<&str> {
+        self.cluster.get()?.to_str().ok()
+    }
+
     /// Returns when a shard last lost entries. Version 0.3.0 does not tell, so that may have been just now.
     pub async fn may_have_lost_at(&self) -> Result<i64, Failed> {
         Ok(self.migration().await?.lost_at.unwrap_or(i64::MAX))

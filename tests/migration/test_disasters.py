@@ -111,10 +111,8 @@ def test_finish_hands_nothing_over_to_a_target_that_may_have_lost_its_copies(tmp
         source.cli("workflow start -n n --type Open --task-queue q --workflow-id open")
         assert "a resync meanwhile" in asyncio.run(interrupted_finish(target.resync))
         assert "has been restored" in asyncio.run(interrupted_finish(back_up_and_restore))
-        asyncio.run(commands.run("export finish"))
 
-        # The target loses the hand-over, which the source remembers.
-        target.restore("second", storage)
+        # For all that the source knows, the original has opened the namespace.
         for step in (["export undo", "--yes"], ["export finish"], ["export verify"]):
             assert "its original may be serving" in str(asyncio.run(commands.run(*step, code=1)))
         asyncio.run(commands.run("export undo", "--force", "--yes"))
@@ -202,6 +200,9 @@ def test_a_restored_target_cannot_reopen_temporal_or_take_over_again(tmp_path):
         target.restore("restored", tmp_path / "backup")
         for step in (["import undo", "--yes"], ["import finish"]):
             assert "its original may be serving" in asyncio.run(commands.run(*step, code=1))
+        # As if `finish` had been killed just after it had opened the original.
+        temporal.cli("operator namespace update -n n --data everstep-handed-over=")
+        assert "its original may be serving" in asyncio.run(commands.run("import finish", code=1))
         for step in (["import undo", "--force", "--yes"], ["import finish"], ["import verify"]):
             asyncio.run(commands.run(*step))
 

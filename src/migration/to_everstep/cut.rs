@@ -21,8 +21,8 @@ use tokio::time::{sleep, sleep_until, Instant};
 
 use super::run::{Copier, Outcome};
 use super::{
-    begin, claim, copier, is_undone, namespace, record, require_movable, rewind, standalone, standing, with_copies,
-    Standing,
+    begin, claim, copier, is_undone, namespace, record, require_movable, require_no_hand_over, rewind, standalone,
+    standing, with_copies, Standing,
 };
 use crate::lists::Pages;
 use crate::progress::Progress;
@@ -159,15 +159,15 @@ async fn hand_over(
 
 /// Makes the copy complete. Returns false if something would stay behind that the operator has not given up.
 async fn prepare(copier: &Arc<Copier>, concessions: Concessions, report: &mut Report) -> anyhow::Result<bool> {
-    let migration = &copier.migration;
+    let (migration, epoch) = (&copier.migration, copier.epoch.unwrap_or_default());
     let (source, target) = (&migration.source, &migration.target);
-    let mut watch = (!migration.source.is_everstep())
-        .then(|| Watch::new(source, copier.quiet_since.unwrap_or_default(), concessions));
+    let mut watch =
+        (!source.is_everstep()).then(|| Watch::new(source, copier.quiet_since.unwrap_or_default(), concessions));
     let (mut before_pause, mut is_marked) = (Report::default(), false);
     let quiet_until = Instant::now() + QUIET_TIME;
     if let Some(watch) = &mut watch {
         rewind::remove_lost(copier, copier.checked_until(), report).await?;
-        match owner::record_successor(source, copier.epoch.unwrap_or_default()).await {
+        match owner::record_successor(migration, epoch).await {
             Err(failed) if failed.is_not_offered() => {
                 report.note(format!("nothing keeps another cluster from importing the namespace too: {failed}"))
             }
@@ -180,7 +180,7 @@ async fn prepare(copier: &Arc<Copier>, concessions: Concessions, report: &mut Re
         watch.probe(&queues).await?;
         sleep_until(quiet_until).await;
     } else {
-        owner::seal(source, copier.epoch.unwrap_or_default(), false).await?;
+        owner::seal_for_cluster(migration, epoch).await?;
         let rewound = rewind::remove_lost(copier, copier.checked_until(), report);
         tokio::try_join!(rewound, durable::require_for_seal(source, concessions), sleep(SEALING_TIME).map(Ok))?;
         before_pause = given_up::before_pause(migration).await?;
@@ -225,8 +225,9 @@ async fn prepare(copier: &Arc<Copier>, concessions: Concessions, report: &mut Re
         };
         record(migration, report, marks).await?;
         watch.iter().for_each(|watch| watch.note_closed(report));
-        let may_take_over = owner::may_take_over(migration, copier.epoch.unwrap_or_default()).await?;
+        let may_take_over = owner::may_take_over(migration, epoch).await?;
         ensure!(may_take_over, "the source was reopened or restored, or got another target meanwhile");
+        require_no_hand_over(migration, epoch).await?;
     }
     Ok(may_finish)
 }

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{bail, ensure, Context};
+use anyhow::{bail, Context};
 use everstep_base::config::Config;
 use futures::{Stream, StreamExt, TryStreamExt};
 use proto::everstep::migration::v1::op::Kind;
@@ -45,7 +45,7 @@ use crate::{dropped, schedules, version};
 const CLOSED_LAG_MAX: i64 = 5 * MINUTE;
 /// Requests per second that `finish` sends to the source by default.
 pub const FINISH_RATE: u32 = 2000;
-pub(super) const LOST_HAND_OVER: &str = "`finish` has handed the namespace over, but this target was restored or recovered to an \
+pub(super) const LOST_HAND_OVER: &str = "`finish` may have handed the namespace over, but this target was restored or recovered to an \
     earlier moment, and its original may be serving. `temporal operator namespace delete` removes this copy. If the original is lost, \
     run `undo --force` and `finish`; what has run since the hand-over then runs again";
 
@@ -81,7 +81,9 @@ async fn standing(migration: &Migration) -> anyhow::Result<Standing> {
 /// Returns the target's namespace, if its import has begun and is not finished.
 pub(super) async fn unfinished(migration: &Migration) -> anyhow::Result<state::Namespace> {
     match standing(migration).await? {
-        Standing::Copying(namespace) => require_no_cut(migration, namespace.import_epoch).await.map(|()| *namespace),
+        Standing::Copying(namespace) => {
+            require_no_hand_over(migration, namespace.import_epoch).await.map(|()| *namespace)
+        }
         Standing::NotBegun => {
             let (target, hint) = (&migration.target, "if its copy was deleted, `undo --force` resumes the source");
             bail!("{target} has no import of the namespace {:?}; {hint}", target.namespace)
@@ -100,7 +102,7 @@ async fn require_movable(migration: &Migration, standing: Standing) -> anyhow::R
     let own = match standing {
         Standing::NotBegun => None,
         Standing::Copying(namespace) => {
-            require_no_cut(migration, namespace.import_epoch).await?;
+            require_no_hand_over(migration, namespace.import_epoch).await?;
             Some(namespace.import_epoch)
         }
         Standing::Finished(_) => bail!("{}", finished(migration)),
@@ -108,10 +110,16 @@ async fn require_movable(migration: &Migration, standing: Standing) -> anyhow::R
     owner::require_no_other(migration, own).await
 }
 
-/// Fails if the source was handed over to an import that is unfinished at the target.
-async fn require_no_cut(migration: &Migration, epoch: i64) -> anyhow::Result<()> {
-    ensure!(!owner::is_cut_for(&migration.source, epoch).await?, LOST_HAND_OVER);
-    Ok(())
+/// Fails if the source may have been handed over to an import that was unfinished at the target.
+async fn require_no_hand_over(migration: &Migration, epoch: i64) -> anyhow::Result<()> {
+    if !owner::may_serve_elsewhere(migration, epoch).await? {
+        return Ok(());
+    }
+    // Another command may have finished the import since this one has looked.
+    match standing(migration).await? {
+        Standing::Finished(_) => bail!("{}", finished(migration)),
+        Standing::NotBegun | Standing::Copying(_) => bail!(LOST_HAND_OVER),
+    }
 }
 
 /// Returns whether the import can no longer be finished, because an `undo` has begun or ended.
@@ -131,7 +139,9 @@ pub(super) async fn undo(migration: &Migration) -> anyhow::Result<bool> {
     let epoch = unfinished(migration).await?.import_epoch;
     migration.target.change_import(epoch, Kind::Claim(Claim { claim: UNDO_CLAIM, only_from: 0 })).await?;
     let is_open = owner::reopen_for_undo(migration, epoch).await?;
-    migration.target.change_import(epoch, Kind::UndoImport(UndoImport {})).await?;
+    let deleted = migration.target.change_import(epoch, Kind::UndoImport(UndoImport {})).await;
+    deleted
+        .context("this command may have reopened the source: if another has run `finish` meanwhile, run `verify`")?;
     Ok(is_open)
 }
 

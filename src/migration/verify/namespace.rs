@@ -30,7 +30,7 @@ pub async fn check_owner(migration: &Migration, phase: Phase, report: &mut Repor
         if owner::successor(source).await? == Some(own) && !owner::is_cut_for(source, own).await? {
             report.problem(of_namespace("the source does not know that `finish` has ended: run it again"));
         }
-    } else if target.is_everstep() && owner::is_cut_for(source, own).await? {
+    } else if target.is_everstep() && owner::may_serve_elsewhere(migration, own).await? {
         report.problem(of_namespace(crate::to_everstep::LOST_HAND_OVER));
     } else if owner::successor(source).await? == Some(own) {
         report.problem(of_namespace(
