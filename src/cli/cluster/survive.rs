@@ -52,10 +52,11 @@ impl Survive {
         let leader_regions = self.leaders.filter(|regions| *regions != ["any"]).unwrap_or_default();
         let survival = Some(Survival { goal: goal.into(), leader_regions });
         let answer = self.nodes.any().await?.set_survival(SetSurvivalRequest { survival, keep_leader_regions }).await;
-        if goal == Loss::Unspecified {
-            return report(answer, "the cluster has no survival goal");
-        }
-        let begun = report(answer, &format!("the goal is to survive the loss of {}", describe(goal)))?;
+        let goal = Some(goal).filter(|goal| *goal != Loss::Unspecified);
+        let begun = match goal {
+            Some(goal) => report(answer, &format!("the goal is to survive the loss of {}", describe(goal)))?,
+            None => report(answer, "the cluster has no survival goal")?,
+        };
         if self.waiting.no_wait {
             return Ok(begun);
         }
@@ -63,17 +64,17 @@ impl Survive {
         // A node that is behind still shows the earlier goal, so another goal counts only after this one.
         let was_set = Cell::new(false);
         let is_over = |status: &ClusterStatusResponse| {
-            if survival::goal(status) != Some(goal) {
+            if survival::goal(status) != goal {
                 return was_set.get();
             }
             was_set.set(true);
-            survived(status).contains(&goal) && has_planned_voters(status)
+            goal.is_none_or(|goal| survived(status).contains(&goal)) && has_planned_voters(status)
         };
         let missed = "the goal is set, but the voters are not placed for it yet: see `everstep cluster status` \
                       for nodes that are down or cut off";
         wait(&self.nodes, self.waiting.timeout, &is_over, missed, output).await?;
         let status = self.nodes.status().await?;
-        ensure!(survival::goal(&status) == Some(goal), "another goal was set meanwhile. {}", summary(&status));
-        Ok(summary(&status))
+        ensure!(survival::goal(&status) == goal, "another goal was set meanwhile. {}", summary(&status));
+        Ok(if goal.is_some() { summary(&status) } else { begun })
     }
 }

@@ -10,6 +10,7 @@ use statemachine::Rule;
 use tonic::Status;
 
 use super::service::AdminService;
+use crate::failover;
 use crate::membership::{room_for_all, splits, voters_suffice, Objection, Rows};
 
 impl AdminService {
@@ -39,6 +40,9 @@ impl AdminService {
         }
         self.require("splits", Rule::Splits).await?;
         let check = |_: &Rows, status: &admin::ClusterStatusResponse| {
+            if shards.is_none() && failover::following(status).is_some() {
+                return Err(Objection::Always(splits::ON_A_STANDBY.into()));
+            }
             let least = splits::planned_count(status);
             let shards = shards.unwrap_or(least);
             if shards < least {

@@ -32,6 +32,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const SHARD_BYTES_ADVISED: u64 = 60_000_000_000;
 /// With so many nodes, the loss of some two is likely enough to plan for.
 const MANY_NODES: usize = 10;
+pub(crate) const ON_A_STANDBY: &str = "this cluster is a standby, and splits its shards when its primary does";
 
 pub(crate) fn op(step: Step) -> Kind {
     Kind::ChangeShards(ChangeShards { step: Some(step), ..Default::default() })
@@ -68,7 +69,7 @@ pub(crate) fn to_come(status: &ClusterStatusResponse, wanted: u32) -> impl Itera
 pub(crate) fn obstacle(status: &ClusterStatusResponse, split: &Split) -> Option<String> {
     let parent = split.parent;
     if failover::following(status).is_some() {
-        return Some("this cluster is a standby, and splits its shards when its primary does".into());
+        return Some(ON_A_STANDBY.into());
     }
     if status.sealed || status.frozen || status.awaits_nodes {
         return Some("the cluster answers only reads".into());
