@@ -82,7 +82,8 @@ pub async fn report_backlogs(router: Arc<Router>, matching: Matching) {
 
 async fn count_unpolled(matching: &Matching, added: Added) {
     let count = |((namespace, queue), count): ((String, QueueKey), u64)| async move {
-        if matching.last_poll(std::slice::from_ref(&queue)).await.is_none_or(|time| time < now() - NO_POLLER_TIME) {
+        if matching.last_poll(std::slice::from_ref(&queue)).await.time.is_none_or(|time| time < now() - NO_POLLER_TIME)
+        {
             tasks::Queue { namespace: &namespace, name: task_queue_of(&queue.name), task_type: queue.task_type }
                 .added_without_poller(count);
         }

@@ -79,8 +79,13 @@ impl Matching {
 
     /// Sends a request to all other live nodes, and returns the responses that arrive in time.
     pub(super) async fn call_others(&self, call: Call) -> Vec<Reply> {
+        self.call_each_other(call).await.into_iter().flatten().collect()
+    }
+
+    /// Like [`Self::call_others`], with `None` for each node whose response is missing.
+    pub(super) async fn call_each_other(&self, call: Call) -> Vec<Option<Reply>> {
         let this = self.shared.topology.this_node();
         let others = self.shared.topology.alive_nodes().into_iter().filter(|&node| node != this);
-        join_all(others.map(|node| self.call(node, call.clone()))).await.into_iter().flatten().collect()
+        join_all(others.map(|node| self.call(node, call.clone()))).await
     }
 }

@@ -40,6 +40,13 @@ impl QueueInfo {
     }
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LastPoll {
+    pub time: Option<i64>,
+    /// A live node has not answered, and may have had a later poll.
+    pub is_partial: bool,
+}
+
 /// Backlog and rates by priority.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Levels(pub BTreeMap<i32, QueueLevel>);
@@ -97,29 +104,32 @@ impl Matching {
     /// Describes several queues as one, such as a task queue's queues of all versions, from all nodes that respond.
     #[boxed]
     pub async fn describe_together(&self, queues: &[QueueKey]) -> QueueInfo {
-        self.merged(queues, false).await
+        merge(self.views_of_all(queues, false).await.into_iter().flatten())
     }
 
     /// Returns when a worker has last polled one of these queues, unless it has shut down since.
     #[boxed]
-    pub async fn last_poll(&self, queues: &[QueueKey]) -> Option<i64> {
-        self.merged(queues, true).await.pollers.iter().map(|poller| poller.last_access).max()
+    pub async fn last_poll(&self, queues: &[QueueKey]) -> LastPoll {
+        let views = self.views_of_all(queues, true).await;
+        let time = views.iter().flatten().flat_map(|view| &view.pollers).map(|poller| poller.last_access).max();
+        LastPoll { time, is_partial: views.contains(&None) }
     }
 
-    async fn merged(&self, queues: &[QueueKey], polls_only: bool) -> QueueInfo {
+    /// Returns each live node's view of each queue, or `None` if it has not answered.
+    async fn views_of_all(&self, queues: &[QueueKey], polls_only: bool) -> Vec<Option<peer::DescribeQueueResponse>> {
         let mut views = Vec::new();
         for some in queues.chunks(DESCRIBED_AT_ONCE) {
             views.extend(join_all(some.iter().map(|queue| self.views(queue, polls_only))).await.into_iter().flatten());
         }
-        merge(views.into_iter())
+        views
     }
 
-    async fn views(&self, queue: &QueueKey, polls_only: bool) -> Vec<peer::DescribeQueueResponse> {
+    async fn views(&self, queue: &QueueKey, polls_only: bool) -> Vec<Option<peer::DescribeQueueResponse>> {
         let request = peer::DescribeQueueRequest { queue: Some(wire::queue(queue)), polls_only };
         let (here, others) =
-            tokio::join!(self.describe_here(queue, polls_only), self.call_others(Call::DescribeQueue(request)));
-        let view = |reply| if let Reply::DescribeQueue(response) = reply { Some(*response) } else { None };
-        [here].into_iter().chain(others.into_iter().filter_map(view)).collect()
+            tokio::join!(self.describe_here(queue, polls_only), self.call_each_other(Call::DescribeQueue(request)));
+        let view = |reply| if let Some(Reply::DescribeQueue(response)) = reply { Some(*response) } else { None };
+        [Some(here)].into_iter().chain(others.into_iter().map(view)).collect()
     }
 
     pub(super) async fn describe_here(&self, queue: &QueueKey, polls_only: bool) -> peer::DescribeQueueResponse {

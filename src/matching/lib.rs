@@ -68,7 +68,7 @@ mod workers;
 pub use backlog::Page;
 pub use calls::{send, Call, Reply, MESSAGE_BYTES_MAX};
 pub use concurrency::{Count, Counted, NotCounted};
-pub use describe::{Levels, PollerInfo, QueueInfo, QueueLevel};
+pub use describe::{LastPoll, Levels, PollerInfo, QueueInfo, QueueLevel};
 pub use peer::PeerService;
 pub use query::{QueryAnswer, QueryError, QueryRequest, QUERY_WINDOW};
 pub use rate_limits::RATE_UNLIMITED;

@@ -50,7 +50,7 @@ pub async fn attention(
         let Reason::NoWorker { queue, task_type, version } = reason.clone() else { return None };
         let queue = QueueKey { namespace_id: namespace.id.clone(), task_type, name: queue };
         let version = version.split_once(':').map(|(name, build_id)| version::new(name, build_id));
-        let last_poll = frontend.matching.last_poll(&[queue.for_version(version.as_ref())]).await;
+        let last_poll = frontend.matching.last_poll(&[queue.for_version(version.as_ref())]).await.time;
         last_poll.is_some_and(|time| attention::is_recent_poll(time, now())).then_some(reason)
     });
     for reason in served.buffer_unordered(QUEUES_TOGETHER).collect::<Vec<_>>().await.into_iter().flatten() {

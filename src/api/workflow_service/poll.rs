@@ -329,7 +329,7 @@ async fn direct_to_version(frontend: &Frontend, request: &mut PollRequest) -> Re
         return Ok(());
     };
     if !request.sticky {
-        deployment::register(frontend, &request.queue, &version).await?;
+        deployment::register(frontend, &request.queue, &version, request.deadline).await?;
         request.queue = request.queue.for_version(Some(&version));
     } else if !request.normal_queue.is_empty() {
         request.normal_queue = statemachine::deployment::version::queue_name(&request.normal_queue, Some(&version));

@@ -8,9 +8,9 @@ use statemachine::op;
 use tokio::time::{sleep, Instant};
 
 use super::support::{queue, sticky_queue, task, FRESH};
-use super::three_nodes::{cluster, cluster_started_at, moment, request, take};
+use super::three_nodes::{cluster, cluster_started_at, moment, request, take, FROZEN};
 use crate::messages::Reason;
-use crate::{Limits, PollRequest, PollResult, Started, Task};
+use crate::{LastPoll, Limits, PollRequest, PollResult, Started, Task};
 
 #[tokio::test(start_paused = true)]
 async fn a_task_of_one_node_finds_a_poller_of_another() {
@@ -239,6 +239,15 @@ async fn a_description_is_merged_over_the_nodes() {
     assert_eq!(identities, ["one", "two"]);
     assert_eq!((described.levels.total().tasks, described.levels.total().oldest), (2, 7));
     assert!(described.last_poll.is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_does_not_answer_may_have_pollers() {
+    let cluster = cluster(Limits::default());
+    let queues = [queue("q")];
+    assert_eq!(cluster.nodes[2].last_poll(&queues).await, LastPoll { time: None, is_partial: false });
+    cluster.net.nodes.lock().insert(FROZEN, cluster.nodes[0].clone());
+    assert_eq!(cluster.nodes[2].last_poll(&queues).await, LastPoll { time: None, is_partial: true });
 }
 
 #[tokio::test(start_paused = true)]

@@ -255,7 +255,10 @@ pub(super) async fn deletion(
     let since = now().saturating_sub(frontend.config.deployments.poller_ttl.as_nanos() as i64);
     let has_pinned_workflows =
         has_pinned_workflows(&frontend.router, namespace_id, &version, Consistency::Linearizable, deadline).await?;
-    let has_pollers = last_poll > Some(since);
+    let has_pollers = last_poll.time > Some(since);
+    if last_poll.is_partial && !has_pollers {
+        return Err(ApiError::Unavailable("a node does not tell whether workers poll this version".into()));
+    }
     Ok(DeleteVersion { build_id: build_id.into(), skip_drainage, has_pollers, has_pinned_workflows })
 }
 

@@ -115,15 +115,20 @@ impl<'r> Changer<'r> {
 }
 
 /// Adds a polled task queue to the worker's version, unless it is there already.
-pub async fn register(frontend: &Frontend, queue: &QueueKey, version: &Version) -> Result<(), ApiError> {
+pub async fn register(
+    frontend: &Frontend,
+    queue: &QueueKey,
+    version: &Version,
+    poll_end: Instant,
+) -> Result<(), ApiError> {
     if is_registered(&local_rows(frontend)?, queue, version)? {
         return Ok(());
     }
     let (namespace_id, name, begun) = (&queue.namespace_id, &version.deployment_name, Instant::now());
     let worker = Changer { frontend, namespace_id, name, identity: "", deadline: begun + CALL_TIMEOUT };
     worker.register_in_turn(queue, version).await?;
-    // Whoever sees the poller can pin a workflow to its version.
-    let until = Instant::now() + COPY_TIMEOUT;
+    // Whoever sees the poller can pin a workflow to its version. A poll that its worker gives up is never seen at all.
+    let until = poll_end.min(Instant::now() + COPY_TIMEOUT);
     let lacking = CountUnregistered {
         namespace_id: namespace_id.clone(),
         queue: queue.name.clone(),
