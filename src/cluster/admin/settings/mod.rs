@@ -20,7 +20,7 @@ use tokio::time::{sleep, Instant};
 use tonic::Status;
 
 use super::service::{AdminService, REQUEST_TIMEOUT};
-use crate::{Consistency, Server, Target};
+use crate::{Consistency, FetchError, RouteError, Server, Target};
 
 /// Maximum length of a key, a namespace's name and an author.
 const NAME_BYTES_MAX: usize = 255;
@@ -123,9 +123,17 @@ impl Server {
         self.directory.update_settings();
         let version = self.directory.live.version();
         let lacks = |shard| async move {
-            let read =
-                self.router.fetch(Target::Shard(shard), GetLimitsVersion {}, Consistency::Linearizable, deadline);
-            (!read.await.is_ok_and(|found| found.value >= version)).then_some(shard)
+            loop {
+                let read =
+                    self.router.fetch(Target::Shard(shard), GetLimitsVersion {}, Consistency::Linearizable, deadline);
+                match read.await {
+                    Ok(found) if found.value >= version => return None,
+                    // Its children are asked in the next round.
+                    Err(FetchError::Route(RouteError::Split)) => return Some(shard),
+                    _ if Instant::now() + 2 * CHECK_INTERVAL >= deadline => return Some(shard),
+                    _ => sleep(CHECK_INTERVAL).await,
+                }
+            }
         };
         loop {
             let behind = Vec::from_iter(
