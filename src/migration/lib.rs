@@ -23,6 +23,7 @@ mod fence;
 pub mod files;
 mod limits;
 mod lists;
+mod messages;
 mod owner;
 mod progress;
 mod references;

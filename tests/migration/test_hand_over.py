@@ -6,8 +6,8 @@ import http.server
 import threading
 from datetime import UTC, datetime, timedelta
 
-from by_hand import COMPLETE, event_types, run_task, start_child
-from servers import Commands, Everstep, Temporal, eventually
+from by_hand import COMPLETE, command, event_types, run_task, start_child
+from servers import EVERSTEP, Commands, Everstep, Temporal, eventually
 from temporalio.api.workflowservice.v1 import (
     ResetWorkflowExecutionRequest,
     StartWorkflowExecutionRequest,
@@ -110,6 +110,35 @@ async def fail_unnoticed(temporal, cluster):
         assert state.paused and state.note.startswith("paused due to workflow"), name
     overlapping = await target.get_schedule_handle("overlapping").describe()
     assert not overlapping.schedule.state.paused and not overlapping.info.running_actions
+
+
+def test_an_export_leaves_no_message_in_a_quarantine(tmp_path, monkeypatch):
+    monkeypatch.setenv("EVERSTEP_PLANTED_PANICS", "Deliver:receiver")
+    with Everstep(tmp_path / "source", "--namespace", "n") as source:
+        monkeypatch.delenv("EVERSTEP_PLANTED_PANICS")
+        with Everstep(tmp_path / "target") as target:
+            asyncio.run(quarantined_export(source, target))
+
+
+async def quarantined_export(source, target):
+    commands, client = Commands(source, target, "n"), await Client.connect(source.address, namespace="n")
+    await client.start_workflow("Receiver", id="receiver", task_queue="nobody")
+    await client.start_workflow("Sender", id="sender", task_queue="q")
+    send = command("signal_external_workflow_execution", execution={"workflow_id": "receiver"}, signal_name="s")
+    await run_task(client, "q", send)
+    (problem,) = (await commands.run("export check", code=1))["problems"]
+    assert '"receiver" is quarantined' in problem["reason"]
+    await client.get_workflow_handle("sender").terminate()
+    assert '"receiver" is quarantined' in await commands.run("export finish", code=1)
+    await client.start_workflow("Other", id="not-sealed", task_queue="nobody")
+
+    source.stop()
+    source.restart()
+    release = await asyncio.create_subprocess_exec(EVERSTEP, "quarantine", "release", "--all", "--address", source.peer)
+    assert await release.wait() == 0
+    await commands.run("export finish")
+    client = await Client.connect(target.address, namespace="n")
+    assert (await event_types(client, "receiver")).count("WORKFLOW_EXECUTION_SIGNALED") == 1
 
 
 def test_a_parent_that_times_out_during_an_interrupted_export_ends_its_children(tmp_path):

@@ -3,6 +3,7 @@
 
 pub(super) mod foreign_token;
 pub(super) mod gate;
+mod messages;
 pub(super) mod same_cluster;
 
 use std::collections::BTreeMap;
@@ -39,8 +40,8 @@ use super::workflow_service::{archive, deployment, schedule};
 
 /// Maximum number of runs in one GetCopies request.
 const COPIES_MAX: usize = 1000;
-/// Longest wait of one request for the nodes and the backup that lack a seal.
-const LACKING_WAIT: Duration = Duration::from_secs(10);
+/// Longest wait of one request for messages, or for the nodes and the backup that lack a seal.
+const WAIT_MAX: Duration = Duration::from_secs(10);
 
 pub struct MigrationService(pub Arc<Frontend>);
 
@@ -117,7 +118,12 @@ async fn get(frontend: &Frontend, call: Call<GetMigrationRequest>) -> Result<Get
     }
     let mut lacking = Vec::new();
     if call.message.with_lacking {
-        lacking = frontend.server.await_all_copies(call.until(LACKING_WAIT)).await?;
+        lacking = frontend.server.await_all_copies(call.until(WAIT_MAX)).await?;
+    }
+    let mut messages = None;
+    if let Some(namespace) = namespace.as_ref().filter(|_| call.message.with_messages) {
+        let (until, deadline) = (call.until(WAIT_MAX), call.until(WAIT_MAX + CALL_TIMEOUT));
+        messages = Some(messages::await_delivery(frontend, &namespace.id, until, deadline).await?);
     }
     let (deadline, request) = (call.until(CALL_TIMEOUT), call.message);
     let config = frontend.live.of(&request.namespace);
@@ -142,6 +148,7 @@ async fn get(frontend: &Frontend, call: Call<GetMigrationRequest>) -> Result<Get
         archive_uri: archive_uri(frontend).unwrap_or_default(),
         lost_at: Some(lost_at(frontend)?),
         lacking,
+        messages,
     })
 }
 

@@ -28,7 +28,7 @@ proto::impl_message!(PageToken);
 
 impl Server {
     /// Returns a page of quarantined subjects. Each shard is read linearizably.
-    pub(crate) async fn list_quarantined(
+    pub async fn list_quarantined(
         self: &Arc<Self>,
         request: ListQuarantinedRequest,
         deadline: Instant,

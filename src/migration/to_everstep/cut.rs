@@ -32,7 +32,7 @@ use crate::schedules::given_up;
 use crate::server::Server;
 use crate::settings::{self, Names};
 use crate::workers::{Queues, Watch};
-use crate::{durable, endpoints, fence, now, owner, runs, Concessions, Migration};
+use crate::{durable, endpoints, fence, messages, now, owner, runs, Concessions, Migration};
 
 /// How long the source is left alone before the last pass, so that the pass finds the clients that still use it.
 const QUIET_TIME: Duration = Duration::from_secs(5);
@@ -180,9 +180,7 @@ async fn prepare(copier: &Arc<Copier>, concessions: Concessions, report: &mut Re
         watch.probe(&queues).await?;
         sleep_until(quiet_until).await;
     } else {
-        owner::seal_for_cluster(migration, epoch).await?;
-        let rewound = rewind::remove_lost(copier, copier.checked_until(), report);
-        tokio::try_join!(rewound, durable::require_for_seal(source, concessions), sleep(SEALING_TIME).map(Ok))?;
+        seal(copier, concessions, report).await?;
         before_pause = given_up::before_pause(migration).await?;
         if before_pause.problem_count > 0 && !concessions.leave_refused {
             given_up::add_to(report, before_pause.problems);
@@ -230,6 +228,15 @@ async fn prepare(copier: &Arc<Copier>, concessions: Concessions, report: &mut Re
         require_no_hand_over(migration, epoch).await?;
     }
     Ok(may_finish)
+}
+
+/// Seals an Everstep source, and waits until what was under way there has arrived.
+async fn seal(copier: &Arc<Copier>, concessions: Concessions, report: &mut Report) -> anyhow::Result<()> {
+    let source = &copier.migration.source;
+    owner::seal_for_cluster(&copier.migration, copier.epoch.unwrap_or_default()).await?;
+    let rewound = rewind::remove_lost(copier, copier.checked_until(), report);
+    tokio::try_join!(rewound, durable::require_for_seal(source, concessions), sleep(SEALING_TIME).map(Ok))?;
+    messages::require_delivered(source, report).await
 }
 
 /// Fails if Temporal has lost events that were copied, or what this command has written, because it does not tell of a restore.

@@ -221,6 +221,7 @@ pub(super) async fn check(migration: &Arc<Migration>) -> anyhow::Result<Report> 
         ));
     }
     forecast::report(&migration.source, &found, &mut report).await?;
+    crate::messages::check(&migration.source, &mut report).await?;
     let attributes = settings::search_attributes(&migration.source).await?.unwrap_or(found.names.attributes);
     report.count("search_attributes", attributes.len());
 

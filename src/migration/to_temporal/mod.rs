@@ -34,7 +34,8 @@ use super::schedules::{given_up, Pause};
 use super::settings::{self, refusal, Names};
 use super::to_everstep::SEALING_TIME;
 use super::{
-    durable, endpoints, name_is_taken, now, owner, rfc3339, runs, schedules, standalone, Concessions, Migration,
+    durable, endpoints, messages, name_is_taken, now, owner, rfc3339, runs, schedules, standalone, Concessions,
+    Migration,
 };
 
 /// Keys in the data of the target's namespace: the source's namespace id, the time before which all closed runs are
@@ -132,6 +133,7 @@ pub(super) async fn check(migration: &Arc<Migration>) -> anyhow::Result<Report> 
     report.count("closed_runs", migration.source.count_runs("").await? - report.counted("open_runs"));
 
     survey::the_rest(migration, &mut report).await?;
+    messages::check(&migration.source, &mut report).await?;
     Ok(report.conclude(
         "Everything can be moved, with the losses that the notes name.",
         "What is named above would be refused.",
@@ -345,6 +347,7 @@ async fn prepare(
     }
     record_given_up(migration, report).await?;
     sleep(SEALING_TIME).await;
+    messages::require_delivered(source, report).await?;
     let cut = owner::seal(source, successor, true).await?;
     record(migration, CUT_KEY, cut).await?;
     Ok(Some(cut))

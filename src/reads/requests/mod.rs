@@ -99,7 +99,7 @@ reads! {
     ListPage, CountMatches, CountStoredBytes, CountTrend, FindStuckRuns,
     GetJob, FindTargets, CountTargets, ResolveTarget, FindUnreachedRun, PlanReset,
     CountOtherRoutings, CountUnregistered, CountShardsWithPinned, FindPinningSchedules, CountRunning, CountBacklogs,
-    GetShard, GetTimeZones, ListQuarantines, GetQuarantines, GetLimitsVersion, CountOverLimits, FindHolders,
+    GetShard, GetOutbox, GetTimeZones, ListQuarantines, GetQuarantines, GetLimitsVersion, CountOverLimits, FindHolders,
     GetStub, CountStubs, ListArchiveFiles, CountWaiting, ListErased, FindStubs,
 }
 

@@ -1,4 +1,4 @@
-//! Reads of what belongs to a whole shard: its seal, time zones, quarantines and task queues.
+//! Reads of what belongs to a whole shard: its seal, outbox, time zones, quarantines and task queues.
 
 use std::collections::BTreeMap;
 
@@ -7,8 +7,8 @@ use statemachine::tables::{self, ReadyKey};
 use statemachine::{time_zones, Kv};
 
 use super::{
-    Backlogs, Cost, CountBacklogs, GetQuarantines, GetShard, GetTimeZones, InTime, ListQuarantines, Quarantines, Read,
-    Search, ShardState,
+    Backlogs, Cost, CountBacklogs, GetOutbox, GetQuarantines, GetShard, GetTimeZones, InTime, ListQuarantines,
+    OutboxIds, Quarantines, Read, Search, ShardState,
 };
 use crate::Decided;
 
@@ -34,6 +34,14 @@ impl Search for GetShard {
             is_standby: one.is_standby || other.is_standby,
             standby: None,
         }
+    }
+}
+
+impl Read for GetOutbox {
+    type Output = OutboxIds;
+
+    fn run(&self, rows: &dyn Kv, _: InTime<'_>) -> Decided<Self::Output> {
+        Ok(OutboxIds { first_undelivered: tables::outbox_floor(rows)?, last_sent: tables::last_outbox_id(rows)? })
     }
 }
 

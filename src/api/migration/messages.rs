@@ -1,0 +1,51 @@
+//! Finds the messages between workflows that an export would lose. They are in no receiver's history yet.
+
+use std::time::Duration;
+
+use everstep_cluster::{Consistency, Target};
+use everstep_reads::requests::GetOutbox;
+use proto::everstep::admin::v1::ListQuarantinedRequest;
+use proto::everstep::migration_service::v1::WaitingMessages;
+use tokio::time::{sleep, Instant};
+
+use crate::errors::ApiError;
+use crate::frontend::Frontend;
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Waits, but not beyond `until`, for the messages that have been sent by now. Returns what still waits in the namespace.
+pub async fn await_delivery(
+    frontend: &Frontend,
+    namespace_id: &str,
+    until: Instant,
+    deadline: Instant,
+) -> Result<WaitingMessages, ApiError> {
+    let mut found = WaitingMessages::default();
+    for shard in frontend.router.directory.data_shards() {
+        let read = || frontend.router.fetch(Target::Shard(shard), GetOutbox {}, Consistency::Linearizable, deadline);
+        let mut outbox = read().await?;
+        let sent = 1..=outbox.last_sent;
+        while sent.contains(&outbox.first_undelivered) && Instant::now() + CHECK_INTERVAL < until {
+            sleep(CHECK_INTERVAL).await;
+            outbox = read().await?;
+        }
+        found.are_under_way |= sent.contains(&outbox.first_undelivered);
+    }
+    // A delivery can end in a quarantine, so the quarantines are read last.
+    let mut request = Some(ListQuarantinedRequest::default());
+    while let Some(page) = request.take() {
+        let page = frontend.server.list_quarantined(page, deadline).await;
+        let page = page.map_err(|status| ApiError::Unavailable(status.message().into()))?;
+        for row in page.quarantined.into_iter().filter_map(|one| one.quarantine) {
+            let is_ours = row.subject.as_ref().is_some_and(|subject| subject.namespace_id == namespace_id);
+            if is_ours && row.messages > row.handled.max(row.discarded) {
+                found.are_under_way |= row.releasing;
+                found.quarantined = found.quarantined.or(row.subject.filter(|_| !row.releasing));
+            }
+        }
+        request = Some(page.next_page_token)
+            .filter(|token| !token.is_empty())
+            .map(|page_token| ListQuarantinedRequest { page_token, ..Default::default() });
+    }
+    Ok(found)
+}
