@@ -1,5 +1,6 @@
 //! Serves the matching RPCs that other nodes send.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use proto::everstep::peer::v1 as peer;
@@ -131,7 +132,7 @@ impl Matching {
     /// Parks a poller of another node here. If that node cancels the RPC, an unsent task returns to the queue.
     async fn poll_for_peer(&self, request: peer::PollTaskRequest) -> Result<peer::PollTaskResponse, Status> {
         let queue = wire::queue_from(request.queue)?;
-        if self.home_of(&queue) == QueueHome::Elsewhere {
+        if self.home_of(&queue) == QueueHome::Elsewhere || !self.shared.is_open.load(Ordering::Acquire) {
             return Ok(peer::PollTaskResponse { moved: true, ..Default::default() });
         }
         if request.expects_backlog

@@ -2,6 +2,7 @@
 //! outputs, but makes no matching decisions itself.
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -60,6 +61,7 @@ pub(super) struct Shared {
     /// Signals that a queue with a concurrency limit needs its running tasks counted.
     pub(super) count_due: Notify,
     home_moves: watch::Sender<HomeMoves>,
+    pub(super) is_open: AtomicBool,
     draining: CancellationToken,
     pub(super) stopped: CancellationToken,
 }
@@ -111,12 +113,18 @@ impl Matching {
             changed: Notify::new(),
             count_due: Notify::new(),
             home_moves: watch::Sender::default(),
+            is_open: AtomicBool::new(false),
             draining: stopped.child_token(),
             stopped,
         });
         let matching = Self { shared };
         tokio::spawn(matching.clone().run_ticks());
         matching
+    }
+
+    /// Begins to serve the polls of other nodes. A node may be a queue's home before it knows whether that is paused.
+    pub fn open(&self) {
+        self.shared.is_open.store(true, Ordering::Release);
     }
 
     /// Prepares this node's shutdown. Polls from directly connected workers return empty from here on, and the other

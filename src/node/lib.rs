@@ -446,6 +446,7 @@ impl Backend {
         self.tasks.spawn("shards from the backup", rebuilt);
         let is_new = !self.groups.has_data(SYSTEM_SHARD);
         bootstrap(&self.server, plan, &|| self.dispatcher.configure_all()).await?;
+        self.matching.open();
         self.tasks.spawn("standby", backup::follow(self.server.clone(), storages.source_keys));
         let fence = storages.own.map(|storage| backup::Fence { storage, server: self.server.clone() });
         if self.server.neglects_lease(is_new).await? {

@@ -17,7 +17,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::links;
 use super::liveness::{connected, is_silent, reaches, takes_entries, votes_in_time};
-use crate::Server;
+use crate::{Server, SYSTEM_SHARD};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Least time between the pauses of a leader that no quorum answers, because they gain nothing if all nodes are slow.
@@ -60,6 +60,21 @@ pub(super) async fn run(server: Arc<Server>) {
             tracing::info!("the disk works again");
         }
         was_stalled = is_stalled;
+    }
+}
+
+/// Gives away the leaderships of a node that cannot finish its start without the system shard. It may have missed the pause of any
+/// task queue, so it hands out no task. Runs until the start has ended.
+pub(super) async fn yield_while_starting(server: Arc<Server>) {
+    while server.starting_since.lock().is_some() {
+        let lacks_system_shard = server.alarms.borrow().leaderless_shards().contains(&SYSTEM_SHARD);
+        for group in server.groups.groups().into_iter().filter(|_| lacks_system_shard) {
+            let status = group.status();
+            if let Some(to) = (&server.up_to_date_followers(&status) & &status.voters).pop_first() {
+                group.transfer_leader(to).await.ok();
+            }
+        }
+        sleep(CHECK_INTERVAL).await;
     }
 }
 

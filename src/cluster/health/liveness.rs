@@ -9,7 +9,7 @@ use proto::everstep::admin::v1::{
 };
 
 use super::round_trips::is_too_long;
-use crate::Server;
+use crate::{Server, SYSTEM_SHARD};
 
 const UNSENT_ENTRIES_MAX: u64 = 2_000;
 const UNAPPLIED_ENTRIES_MAX: u64 = 20_000;
@@ -118,11 +118,14 @@ impl Server {
     }
 
     /// Returns the up-to-date followers of a group that this node leads, apart from those that have just failed to take
-    /// it over.
+    /// it over, or that cannot finish their start without the system shard.
     pub(crate) fn up_to_date_followers(&self, group: &GroupStatus) -> BTreeSet<u64> {
         let followers = group.followers.iter().filter(|follower| !follower.is_slow).map(super::status::follower);
+        let lacks_system_shard = self.alarms.borrow().leaderless_shards().contains(&SYSTEM_SHARD);
         let is_current = |follower: &FollowerStatus| {
-            self.links.latest(follower.node_id).is_some_and(|node| is_up_to_date(&node, group.shard, follower))
+            let node =
+                self.links.latest(follower.node_id).filter(|node| !(node.is_slow_to_start && lacks_system_shard));
+            node.is_some_and(|node| is_up_to_date(&node, group.shard, follower))
         };
         followers.filter(is_current).map(|follower| follower.node_id).collect()
     }

@@ -42,4 +42,5 @@ pub(crate) fn watch(server: &Arc<Server>) {
     server.tasks.spawn("replaced entries", replaced::run(server.clone()));
     server.tasks.spawn("removals", removed::watch_removals(server.clone()));
     server.tasks.spawn("fitness", fitness::run(server.clone()));
+    server.tasks.spawn("leaderships at the start", fitness::yield_while_starting(server.clone()));
 }

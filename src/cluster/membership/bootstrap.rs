@@ -83,7 +83,7 @@ pub enum BootstrapError {
     Read(#[from] statemachine::Fault),
 }
 
-/// Returns when this node has its replicas, every shard with a quorum has had time to elect a leader, and the first namespaces exist.
+/// Returns when this node has its replicas and the system shard's latest rows, every shard with a quorum has had time to elect a leader, and the first namespaces exist.
 /// The node may lead data shards long before that. `on_open` runs before it can, once the system shard's rows can be read.
 #[boxed]
 pub async fn bootstrap(
@@ -148,6 +148,7 @@ pub async fn bootstrap(
     health::damage::verify_old_files(server);
     server.tasks.spawn("replicas", replicas::keep(server.clone()));
     put_node(server, plan).await?;
+    catch_up(server, plan).await?;
     wait_for_data_shards(server, plan).await?;
     // The first requests to a new cluster must not meet the built-in time zones. The loop reports and retries a failure.
     tokio::time::timeout(PROPOSE_TIMEOUT, time_zones::update_led_shards(server)).await.ok();
@@ -318,6 +319,17 @@ async fn found(server: &Arc<Server>, shard: u32, plan: &Bootstrap) -> Result<(),
 fn first_voter(shard: u32, plan: &Bootstrap) -> Option<u64> {
     let turn = (shard as usize).checked_rem(plan.voters.len())?;
     plan.voters.iter().nth(turn).copied()
+}
+
+/// Waits for what the system shard has committed while this node was down, such as a revoked key or a paused task queue. A
+/// leader that the node merely remembers says nothing about that.
+async fn catch_up(server: &Arc<Server>, plan: &Bootstrap) -> Result<(), BootstrapError> {
+    while let Err(error) = server.router.read(Target::System, Instant::now() + INITIALIZE_AFTER).await {
+        tracing::debug!(%error, "waiting for the system shard");
+        sleep(RETRY_DELAY).await;
+        check_admission_again(server, plan).await?;
+    }
+    Ok(())
 }
 
 /// Waits until the data shards have leaders. A shard that has lost its quorum must not keep the node from serving the others, so

@@ -199,6 +199,7 @@ pub(super) fn cluster_started_at(limits: Limits, wrong: [i64; 3]) -> Cluster {
         net.wrong.store(wrong[node as usize - 1], Ordering::SeqCst);
         let table = Arc::new(Table::default());
         let matching = Matching::start(Arc::new(View { net: net.clone(), node }), table.clone(), limits.clone());
+        matching.open();
         net.nodes.lock().insert(node, matching.clone());
         cluster.nodes.push(matching);
         cluster.tables.push(table);

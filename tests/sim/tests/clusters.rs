@@ -164,6 +164,11 @@ fn a_shard_without_a_quorum_stops_no_node_and_no_queue() {
 }
 
 #[test]
+fn a_node_that_has_missed_a_pause_hands_out_no_task() {
+    passes(&["1000724"], "faults");
+}
+
+#[test]
 fn the_tasks_and_messages_of_a_shard_without_a_quorum_hold_up_no_others() {
     passes(&["1000924"], "faults");
     passes(&["1000914"], "faults");

@@ -135,6 +135,7 @@ async fn of_growth(seed: u64) {
         4 if seed % 1000 == 514 => last_replicas::repair_is_interrupted().await,
         4 if seed % 1000 == 614 => growth::resynced_during_splits().await,
         4 if seed % 1000 == 714 => outages::restarted_without_a_shard().await,
+        4 if seed % 1000 == 724 => outages::restarted_without_the_system_shard().await,
         4 if seed % 1000 == 814 => outages::queues_outlast_their_shard().await,
         4 if seed % 1000 == 914 => outages::backlog_outlasts_a_shard((seed / 1000).is_multiple_of(2)).await,
         4 if seed % 1000 == 924 => outages::messages_outlast_a_shard().await,

@@ -1,4 +1,4 @@
-//! A data shard loses its quorum, while the others keep theirs.
+//! A shard loses its quorum, while the others keep theirs.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -64,6 +64,35 @@ pub async fn restarted_without_a_shard() {
     seconds(12).await;
     require(handed.borrow().attempts.is_empty(), "limits", || "a paused queue has given out an activity".into());
     join_all(left.iter().map(|&node| serves_all_queues(node))).await;
+    come_to_rest(&site).await;
+}
+
+/// A node misses the pause of a queue, and starts while the system shard has no quorum. It alone can lead a data shard.
+pub async fn restarted_without_the_system_shard() {
+    let site = Site::new(1..=5, None).with_one_shard();
+    let shards = come_to_rest(&site).await.shards;
+    require(shards[0].voters.len() == 5, "scenario", || "two nodes may be a quorum of the system shard".into());
+    let (stale, handed) = (shards[1].leader, Rc::<RefCell<Handed>>::default());
+    let followers = Vec::from_iter(shards[1].voters.iter().copied().filter(|node| *node != stale));
+    let current = followers[0];
+    load::start_order(client(current), "order", "paused").await.expect("all works");
+    faults::inject(followers.iter().copied().map(Fault::Killed)).await;
+    timeout(Duration::from_millis(200), load::start_order(client(stale), "longer-log", "nobody")).await.ok();
+    faults::inject([Fault::Killed(stale)]).await;
+    faults::heal();
+    site.start(current).await;
+    seconds(15).await;
+    pause_activities(current, "paused").await;
+    spawn_local(work(current, "paused".into(), handed.clone()));
+    seconds(1).await;
+    let others = site.nodes.iter().copied().filter(|node| ![stale, current].contains(node));
+    faults::inject(others.map(Fault::Killed)).await;
+    seconds(10).await;
+    faults::heal();
+    site.start(stale).await;
+    seconds(45).await;
+    require(handed.borrow().attempts.is_empty(), "limits", || "a paused queue has given out an activity".into());
+    serves_all_queues(current).await;
     come_to_rest(&site).await;
 }
 
