@@ -61,6 +61,7 @@ pub enum Safeguard {
     SingleFounding,
     DispatchedPlaces,
     OnlyVoterAsks,
+    CatchUp,
 }
 
 pub fn install(simulator: &'static dyn Simulator) {

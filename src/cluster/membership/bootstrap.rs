@@ -324,7 +324,8 @@ fn first_voter(shard: u32, plan: &Bootstrap) -> Option<u64> {
 /// Waits for what the system shard has committed while this node was down, such as a revoked key or a paused task queue. A
 /// leader that the node merely remembers says nothing about that.
 async fn catch_up(server: &Arc<Server>, plan: &Bootstrap) -> Result<(), BootstrapError> {
-    while let Err(error) = server.router.read(Target::System, Instant::now() + INITIALIZE_AFTER).await {
+    while !simulation::omits(Safeguard::CatchUp) {
+        let Err(error) = server.router.read(Target::System, Instant::now() + INITIALIZE_AFTER).await else { break };
         tracing::debug!(%error, "waiting for the system shard");
         sleep(RETRY_DELAY).await;
         check_admission_again(server, plan).await?;

@@ -46,7 +46,7 @@ pub struct World {
     pub violation: Option<Violation>,
     counts: BTreeMap<&'static str, u64>,
     trace: bool,
-    without: Option<Safeguard>,
+    pub without: Vec<Safeguard>,
 }
 
 #[derive(Default)]
@@ -77,7 +77,7 @@ pub fn install(seed: u64, trace: bool, without: Option<Safeguard>) {
             violation: None,
             counts: BTreeMap::new(),
             trace,
-            without,
+            without: Vec::from_iter(without),
         })
     });
     simulation::install(&Hardware);
@@ -235,6 +235,6 @@ impl Simulator for Hardware {
     }
 
     fn omits(&self, safeguard: Safeguard) -> bool {
-        with(|world| world.without == Some(safeguard))
+        with(|world| world.without.contains(&safeguard))
     }
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use everstep_base::simulation::Safeguard;
 use everstep_cluster::{problems, wait_for_backup};
 use futures::future::OptionFuture;
 use proto::everstep::admin::v1::{DisarmRequest, RemoveNodeRequest, ReplaceNodeRequest, TransferLeaderRequest};
@@ -78,6 +79,10 @@ pub async fn revived_shard(ending: Ending, elections: usize, splits: bool) {
     }
     let start =
         async || load::start_order(client(pick(&old)), "late", "nobody").await.map_err(|error| error.to_string());
+    seconds(5).await;
+    require(start().await.is_err(), "safety", || "old images serve without the system shard".into());
+    // A machine that is resumed with its old memory does not start, and so serves all the same.
+    world::with(|world| world.without.push(Safeguard::CatchUp));
     eventually(60, "progress", start).await;
     if ending == Ending::Crash {
         faults::inject(old.map(Fault::PoweredOff)).await;
