@@ -83,8 +83,9 @@ pub enum BootstrapError {
     Read(#[from] statemachine::Fault),
 }
 
-/// Returns when this node has its replicas and the system shard's latest rows, every shard with a quorum has had time to elect a leader, and the first namespaces exist.
-/// The node may lead data shards long before that. `on_open` runs before it can, once the system shard's rows can be read.
+/// Returns when this node has its replicas and the system shard's latest rows, every shard with a quorum has had time to
+/// elect a leader, and the first namespaces exist. The node may lead data shards long before that. `on_open` runs before it
+/// can, once the system shard's rows can be read.
 #[boxed]
 pub async fn bootstrap(
     server: &Arc<Server>,
