@@ -84,12 +84,14 @@ fn effects<'a>(history: &'a History, kind: &str) -> Effects<'a> {
     effects
 }
 
-/// Returns true if every listed run was read. Only then does a request id that is in no history prove that the request
-/// had no effect.
+/// Returns true if every listed run of a register was read. Only then does a request id that is in no history prove that
+/// the request had no effect.
 fn every_run_was_read(history: &History) -> bool {
     let read: BTreeSet<&str> = history.runs.iter().map(|run| run.run_id.as_str()).collect();
     let Some(nodes) = history.finals.get("lists").and_then(Value::as_object) else { return false };
     let runs = nodes.values().flat_map(|listed| listed["runs"].as_array().into_iter().flatten());
+    let keys: BTreeSet<&str> = history.of("register").map(|op| op.key.as_str()).collect();
+    let runs = runs.filter(|run| run[2].as_str().is_none_or(|key| keys.contains(key)));
     !nodes.is_empty() && runs.filter_map(|run| run[0].as_str()).all(|run| read.contains(run))
 }
 
@@ -115,7 +117,8 @@ mod tests {
     /// Returns the invocation time and run of each operation that `operations` keeps.
     fn left(ops: Vec<Op>, runs: Vec<Run>, listed: &[&str]) -> Vec<(Nanos, String)> {
         let mut history = history(ops, runs);
-        let listed: Vec<Value> = listed.iter().map(|run| json!([run, "", ""])).collect();
+        let of_another_workload = json!(["never read", "", "chain-1"]);
+        let listed: Vec<Value> = listed.iter().map(|run| json!([run, "", "k"])).chain([of_another_workload]).collect();
         history.finals.insert("lists".into(), json!({ "1": { "runs": listed } }));
         operations(&history).iter().map(|op| (op.invoke, op.text("run").to_owned())).collect()
     }
