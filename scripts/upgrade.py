@@ -249,6 +249,14 @@ def refuses(cluster: Cluster, node: int, program: str) -> str:
     return cluster.end_of_log(node).splitlines()[-1]
 
 
+def check_export_is_refused(cluster: Cluster, new: str) -> None:
+    """Fails unless the new program refuses to move a namespace out of version 0.3.0, which could lose messages."""
+    servers = ["--address", cluster.api[1], "--to", cluster.api[2], "--namespace", "default"]
+    answer = run([new, "export", "finish", "--allow-partial-seal", *servers])
+    if "upgrade its nodes first" not in answer:
+        raise RuntimeError(f"an export from the older version was not refused: {answer}")
+
+
 async def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--old", required=True)
@@ -286,6 +294,8 @@ async def start(cluster: Cluster, nodes: Sequence[int], program: str) -> None:
 async def upgrade(cluster: Cluster, old: str, new: str, kills: bool) -> bool:
     """Replaces the program three times, and then switches to the new program's format."""
     await start(cluster, NODES, old)
+    if newest_format(old) == 3 < newest_format(new):
+        await asyncio.to_thread(check_export_is_refused, cluster, new)
     stop = asyncio.Event()
     loaded = asyncio.create_task(load(cluster, stop))
     await asyncio.sleep(CALM)

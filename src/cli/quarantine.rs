@@ -11,7 +11,7 @@ use proto::everstep::admin::v1::admin_client::AdminClient;
 use proto::everstep::admin::v1::{ListQuarantinedRequest, Quarantined, ReleaseQuarantinedRequest};
 use proto::everstep::quarantine::v1::Release;
 use serde_json::{json, Value};
-use statemachine::quarantine::{describe, Quarantine, Subject, SubjectKind};
+use statemachine::quarantine::{describe, waiting_messages, Quarantine, Subject, SubjectKind};
 use tokio::time::{sleep, Instant};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
@@ -174,10 +174,6 @@ fn row(one: &Quarantined) -> Quarantine {
 
 fn subject(one: &Quarantined) -> Subject {
     row(one).subject.unwrap_or_default()
-}
-
-fn waiting_messages(row: &Quarantine) -> u64 {
-    row.messages.saturating_sub(row.handled)
 }
 
 fn kind(subject: &Subject) -> &'static str {

@@ -14,6 +14,7 @@ mod archive;
 mod attempts;
 mod callbacks;
 mod concurrency;
+mod condition;
 mod decoded_payloads;
 mod dropped;
 mod durable;
@@ -29,7 +30,6 @@ mod progress;
 mod references;
 mod report;
 mod runs;
-
 mod schedules;
 mod server;
 mod settings;
@@ -108,6 +108,7 @@ impl Migration {
     /// Reads the source, and reports what would be moved and what would be refused.
     #[boxed(?Send)]
     pub async fn check(self: &Arc<Self>) -> anyhow::Result<Report> {
+        version::require_exportable(&self.source).await?;
         let mut report = match self.target.is_everstep() {
             true => to_everstep::check(self).await?,
             false => to_temporal::check(self).await?,
@@ -121,6 +122,7 @@ impl Migration {
     /// Copies what can be copied while the source serves.
     #[boxed(?Send)]
     pub async fn copy(self: &Arc<Self>) -> anyhow::Result<Report> {
+        version::require_exportable(&self.source).await?;
         match self.target.is_everstep() {
             true => to_everstep::copy(self).await,
             false => to_temporal::copy(self).await,
@@ -130,6 +132,7 @@ impl Migration {
     /// Copies the rest, and hands the namespace over to the target.
     #[boxed(?Send)]
     pub async fn finish(self: &Arc<Self>, concessions: Concessions) -> anyhow::Result<Report> {
+        version::require_exportable(&self.source).await?;
         archive::flush_source(self).await?;
         match self.target.is_everstep() {
             true => to_everstep::finish(self, concessions).await,

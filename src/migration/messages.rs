@@ -3,31 +3,32 @@
 
 use std::time::Duration;
 
-use anyhow::{bail, ensure};
-use proto::everstep::migration_service::v1::{GetMigrationRequest, WaitingMessages};
+use anyhow::{bail, ensure, Context};
+use proto::everstep::migration_service::v1::WaitingMessages;
 use statemachine::quarantine::{describe, Subject};
 use tokio::time::{sleep, Instant};
 
 use crate::report::{Problem, Report};
-use crate::server::{Failed, Server};
+use crate::server::Server;
+use crate::version;
 
 /// How long the source may take to deliver its backlog of messages.
 const PATIENCE: Duration = Duration::from_secs(60);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Reports a quarantine that would stop `finish`.
-pub async fn check(source: &Server, report: &mut Report) -> Result<(), Failed> {
-    if let Some(subject) = waiting(source, report).await?.quarantined {
+pub async fn check(source: &Server, report: &mut Report) -> anyhow::Result<()> {
+    if let Some(subject) = waiting(source).await?.quarantined {
         report.problem(Problem::new("namespace", &source.namespace, held_by(&subject)));
     }
     Ok(())
 }
 
 /// Waits until a sealed source has delivered the messages that were sent by now.
-pub async fn require_delivered(source: &Server, report: &mut Report) -> anyhow::Result<()> {
+pub async fn require_delivered(source: &Server) -> anyhow::Result<()> {
     let until = Instant::now() + PATIENCE;
     loop {
-        match waiting(source, report).await? {
+        match waiting(source).await? {
             WaitingMessages { quarantined: Some(subject), .. } => bail!(held_by(&subject)),
             WaitingMessages { are_under_way: false, .. } => return Ok(()),
             _ => ensure!(Instant::now() < until, "{source} is still delivering messages: run `finish` again later"),
@@ -36,16 +37,11 @@ pub async fn require_delivered(source: &Server, report: &mut Report) -> anyhow::
     }
 }
 
-async fn waiting(source: &Server, report: &mut Report) -> Result<WaitingMessages, Failed> {
+async fn waiting(source: &Server) -> anyhow::Result<WaitingMessages> {
     if !source.is_everstep() {
         return Ok(WaitingMessages::default());
     }
-    let namespace = source.namespace.clone();
-    let answer = source.call(GetMigrationRequest { namespace, with_messages: true, ..Default::default() }).await?;
-    if answer.messages.is_none() {
-        report.note("not checked: version 0.3.0 does not tell of messages that wait for a quarantined workflow, which stay behind");
-    }
-    Ok(answer.messages.unwrap_or_default())
+    source.waiting_messages().await?.with_context(|| version::too_old_to_export(source))
 }
 
 fn held_by(subject: &Subject) -> String {

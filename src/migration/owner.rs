@@ -4,7 +4,7 @@
 //! the namespace's data. Only that copy's `undo` reopens the source. A restore of the target has the same copy, so the source's
 //! data also names the target's cluster.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{ensure, Context};
 use proto::everstep::migration::v1::{op::Kind, Seal, Unseal};
@@ -12,6 +12,7 @@ use proto::temporal::api::namespace::v1::UpdateNamespaceInfo;
 use proto::temporal::api::workflowservice::v1::UpdateNamespaceRequest;
 use statemachine::state::migration::Stage;
 
+use super::condition::Condition;
 use super::server::{Failed, Server};
 use super::{fence, schedules, Migration};
 
@@ -24,6 +25,7 @@ const CLUSTER_KEY: &str = "everstep-successor-cluster";
 const CUT_KEY: &str = "everstep-handed-over";
 /// In the data of the target's namespace: the [`marks`] that Temporal had at the hand-over.
 pub const MARKS_KEY: &str = "everstep-marks-at-source";
+pub const IS_CUT: &str = "`finish` has made the cut; run it to its end, or see `undo --force`";
 
 /// Returns the successor that the source has recorded.
 pub async fn successor(source: &Server) -> anyhow::Result<Option<i64>> {
@@ -31,7 +33,22 @@ pub async fn successor(source: &Server) -> anyhow::Result<Option<i64>> {
         let migration = source.migration().await?.namespace.and_then(|namespace| namespace.migration);
         return Ok(migration.filter(|migration| migration.stage() == Stage::Sealed).map(|sealed| sealed.successor));
     }
-    Ok(mark(source).await?.and_then(|mark| mark.parse().ok()))
+    // A late request of an earlier migration can clear the mark, but not the hand-over.
+    let data = all_data(source).await?;
+    Ok([SUCCESSOR_KEY, CUT_KEY].into_iter().find_map(|key| data.get(key)?.parse().ok()))
+}
+
+/// Returns the source for changes that are right only while its successor is one of `expected`.
+fn while_successor<const N: usize>(source: &Server, expected: [Option<i64>; N]) -> Server {
+    source.only_while(Condition::new(
+        source,
+        move |source| async move { Ok(expected.contains(&successor(&source).await?)) },
+    ))
+}
+
+/// Returns the source for changes that reopen it.
+pub fn while_open(source: &Server) -> Server {
+    while_successor(source, [None])
 }
 
 /// Returns the successor in the data of Temporal's namespace. It is empty once the namespace has been reopened.
@@ -40,8 +57,11 @@ async fn mark(source: &Server) -> anyhow::Result<Option<String>> {
 }
 
 async fn data(server: &Server, key: &str) -> anyhow::Result<Option<String>> {
-    let info = server.describe_namespace().await?.and_then(|described| described.namespace_info);
-    Ok(info.and_then(|mut info| info.data.remove(key)))
+    Ok(all_data(server).await?.remove(key))
+}
+
+async fn all_data(server: &Server) -> anyhow::Result<BTreeMap<String, String>> {
+    Ok(server.describe_namespace().await?.and_then(|described| described.namespace_info).unwrap_or_default().data)
 }
 
 /// Reads a JSON array of names from a namespace's data.
@@ -80,8 +100,10 @@ pub async fn require_no_other(migration: &Migration, own: Option<i64>) -> anyhow
     Ok(())
 }
 
-/// Closes the namespace of an Everstep cluster to workers and clients. Returns the cut's time, if there is one.
+/// Closes the namespace of an Everstep cluster to workers and clients. Returns the cut's time, if there is one. A cut needs a seal
+/// that no `undo` has lifted.
 pub async fn seal(source: &Server, successor: i64, cut: bool) -> anyhow::Result<i64> {
+    let source = if cut { &while_successor(source, [Some(successor)]) } else { source };
     let sealed = source.change_migration(Kind::Seal(Seal { cut, successor })).await?;
     Ok(sealed.migration.map_or(0, |migration| migration.cut_time))
 }
@@ -107,27 +129,27 @@ pub async fn is_cut_for(source: &Server, own: i64) -> anyhow::Result<bool> {
 
 /// Returns whether the copy `own`, which is unfinished at the target, may be serving in a cluster from which the target stems.
 pub async fn may_serve_elsewhere(migration: &Migration, own: i64) -> anyhow::Result<bool> {
-    Ok(is_cut_for(&migration.source, own).await? || has_begun_elsewhere(migration, own).await?)
+    let (source, target) = (&migration.source, &migration.target);
+    Ok(is_cut_for(source, own).await? || has_begun_elsewhere(source, target, own).await?)
 }
 
-async fn has_begun_elsewhere(migration: &Migration, own: i64) -> anyhow::Result<bool> {
-    let Some(cluster) = migration.target.cluster() else { return Ok(false) };
-    let recorded = data(&migration.source, CLUSTER_KEY).await?;
-    Ok(recorded.is_some_and(|uuid| uuid != cluster) && successor(&migration.source).await? == Some(own))
+async fn has_begun_elsewhere(source: &Server, target: &Server, own: i64) -> anyhow::Result<bool> {
+    let Some(cluster) = target.cluster() else { return Ok(false) };
+    let recorded = data(source, CLUSTER_KEY).await?;
+    Ok(recorded.is_some_and(|uuid| uuid != cluster) && successor(source).await? == Some(own))
 }
 
 /// Records the copy `own` and its cluster as the successor of a Temporal namespace. Temporal cannot compare and set, so the
 /// importer reads them back after its last pass, which takes seconds.
-pub async fn record_successor(migration: &Migration, own: i64) -> Result<(), Failed> {
-    let cluster = migration.target.cluster().unwrap_or_default().into();
-    put_all_data(&migration.source, [(SUCCESSOR_KEY, own.to_string()), (CLUSTER_KEY, cluster)]).await
+pub async fn record_successor(source: &Server, target: &Server, own: i64) -> Result<(), Failed> {
+    let data = [(SUCCESSOR_KEY, own.to_string()), (CLUSTER_KEY, target.cluster().unwrap_or_default().into())];
+    put_all_data(&while_successor(source, [None, Some(own)]), data).await
 }
 
 /// Seals an Everstep source for the copy `own` in the target's cluster. The namespace's data cannot change afterwards.
-pub async fn seal_for_cluster(migration: &Migration, own: i64) -> anyhow::Result<()> {
-    let source = &migration.source;
+pub async fn seal_for_cluster(source: &Server, target: &Server, own: i64) -> anyhow::Result<()> {
     if source.migration().await?.namespace.is_some_and(|row| row.migration.is_none()) {
-        put_data(source, CLUSTER_KEY, migration.target.cluster().unwrap_or_default().into()).await?;
+        put_data(source, CLUSTER_KEY, target.cluster().unwrap_or_default().into()).await?;
     }
     seal(source, own, false).await.map(drop)
 }
@@ -145,15 +167,14 @@ async fn put_all_data<const N: usize>(server: &Server, data: [(&str, String); N]
 
 /// Lets a source serve again after a `finish` for the copy `own` that did not hand the namespace over. If the source has
 /// been handed over, this changes nothing, and returns the successor.
-pub async fn reopen(migration: &Migration, own: i64) -> anyhow::Result<Option<i64>> {
-    let source = &migration.source;
-    if has_begun_elsewhere(migration, own).await? {
+pub async fn reopen(source: &Server, target: &Server, own: i64) -> anyhow::Result<Option<i64>> {
+    if has_begun_elsewhere(source, target, own).await? {
         return Ok(Some(own));
     }
     if source.is_everstep() {
         source.change_migration(Kind::Unseal(Unseal { successor: own })).await?;
     } else if successor(source).await? == Some(own) && !is_cut_for(source, own).await? {
-        put_data(source, SUCCESSOR_KEY, String::new()).await?;
+        put_data(&while_successor(source, [None, Some(own)]), SUCCESSOR_KEY, String::new()).await?;
     }
     let successor = successor(source).await?;
     if successor.is_none() {
@@ -163,16 +184,17 @@ pub async fn reopen(migration: &Migration, own: i64) -> anyhow::Result<Option<i6
 }
 
 /// Returns whether [`reopen`] has opened the source. Fails if it was handed over to the copy `own`, which must then not be deleted.
-pub async fn reopen_for_undo(migration: &Migration, own: i64) -> anyhow::Result<bool> {
-    let successor = reopen(migration, own).await?;
-    ensure!(successor != Some(own), "`finish` has made the cut; run it to its end, or see `undo --force`");
+pub async fn reopen_for_undo(source: &Server, target: &Server, own: i64) -> anyhow::Result<bool> {
+    let successor = reopen(source, target, own).await?;
+    ensure!(successor != Some(own), IS_CUT);
     Ok(successor.is_none())
 }
 
-/// Lets a source serve again, whoever has taken over.
+/// Lets a source serve again, whoever has taken over by now.
 pub async fn reopen_by_force(source: &Server) -> anyhow::Result<()> {
+    let closed = while_successor(source, [None, successor(source).await?]);
     if source.is_everstep() {
-        let row = source.change_migration(Kind::Unseal(Unseal { successor: 0 })).await?;
+        let row = closed.change_migration(Kind::Unseal(Unseal { successor: 0 })).await?;
         ensure!(
             row.migration.is_none(),
             "{source} has only a copy of the namespace, from an unfinished import or from files"
@@ -180,7 +202,7 @@ pub async fn reopen_by_force(source: &Server) -> anyhow::Result<()> {
     } else {
         for key in [CUT_KEY, SUCCESSOR_KEY] {
             if data(source, key).await?.is_some_and(|value| !value.is_empty()) {
-                put_data(source, key, String::new()).await.context("cannot forget the successor")?;
+                put_data(&closed, key, String::new()).await.context("cannot forget the successor")?;
             }
         }
     }
@@ -189,6 +211,7 @@ pub async fn reopen_by_force(source: &Server) -> anyhow::Result<()> {
 
 /// Takes back what `finish` has done to the source's task queues and schedules.
 async fn resume(source: &Server) -> anyhow::Result<()> {
-    let reopened = fence::reopen(source).await;
-    schedules::resume_all(source, schedules::ids(source).await?).await.and(reopened)
+    let open = while_open(source);
+    let reopened = fence::reopen(&open).await;
+    schedules::resume_all(&open, schedules::ids(source).await?).await.and(reopened)
 }

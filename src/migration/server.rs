@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::{anyhow, Context};
@@ -28,6 +28,7 @@ use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::Endpoint;
 use tonic::{Code, Request, Status};
 
+use crate::condition::Condition;
 use crate::version::Version;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -50,6 +51,8 @@ const READS_OF_ITEMS: &[&str] = &[
     "DescribeWorkflowExecution",
     "GetWorkflowExecutionHistory",
 ];
+/// How the names of the RPCs begin that change nothing.
+const READ_PREFIXES: &[&str] = &["Count", "Describe", "Get", "List", "Query"];
 pub const LIST_PAGE: i32 = 1000;
 
 /// The request of a unary RPC, whose name is the request's without `Request`.
@@ -183,21 +186,25 @@ fn is_too_large(status: &Status) -> bool {
     status.code() == Code::ResourceExhausted && status.message().contains("larger than max")
 }
 
+/// Clones share the connection and its rate.
+#[derive(Clone)]
 pub struct Server {
     address: String,
     pub namespace: String,
     channel: ApiChannel,
-    pacer: Pacer,
-    last_note: Mutex<Instant>,
-    has_answered: AtomicBool,
+    pacer: Arc<Pacer>,
+    last_note: Arc<Mutex<Instant>>,
+    has_answered: Arc<AtomicBool>,
     /// The UUID of the Everstep cluster that has answered first. No other accepts this command's requests.
-    cluster: OnceLock<AsciiMetadataValue>,
+    cluster: Arc<OnceLock<AsciiMetadataValue>>,
+    /// Checked before each attempt to change something.
+    conditions: Vec<Condition>,
     is_everstep: bool,
     pub version: Version,
     /// False for Temporal's standard visibility, which cannot count, and knows hardly any queries.
     pub has_queries: bool,
     /// The optional RPCs that this caller may not use.
-    denied: Mutex<BTreeSet<&'static str>>,
+    denied: Arc<Mutex<BTreeSet<&'static str>>>,
 }
 
 impl fmt::Display for Server {
@@ -227,14 +234,15 @@ impl Server {
             address: address.into(),
             namespace: namespace.into(),
             channel,
-            pacer,
-            last_note: Mutex::new(Instant::now()),
-            has_answered: AtomicBool::new(false),
-            cluster: OnceLock::new(),
+            pacer: Arc::new(pacer),
+            last_note: Arc::new(Mutex::new(Instant::now())),
+            has_answered: Arc::default(),
+            cluster: Arc::default(),
+            conditions: Vec::new(),
             is_everstep: false,
             version: Version::default(),
             has_queries: true,
-            denied: Mutex::default(),
+            denied: Arc::default(),
         };
         let exists = server.describe_namespace().await?.is_some();
         if server.offers_migrations().await? {
@@ -247,10 +255,23 @@ impl Server {
         Ok(Self { version, has_queries, ..server })
     }
 
+    /// Returns a clone that sends changes only while the condition holds.
+    pub(crate) fn only_while(&self, condition: Condition) -> Self {
+        let mut server = self.clone();
+        server.conditions.push(condition);
+        server
+    }
+
+    pub(crate) fn unpaced(&self) -> Self {
+        Self { pacer: Arc::new(Pacer::unlimited()), ..self.clone() }
+    }
+
     /// Sends a request once.
     pub async fn call_once<R: Rpc>(&self, message: R, limit: Duration) -> Result<R::Response, Failed> {
-        self.pacer.take(1.0).await;
         let method = everstep_base::audit::method_of::<R>();
+        let is_read = READ_PREFIXES.iter().any(|prefix| method.starts_with(prefix));
+        let conditions = if is_read { &[] } else { self.conditions.as_slice() };
+        self.pacer.take((1 + conditions.len()) as f64).await;
         let mut request = Request::new(message);
         request.set_timeout(limit);
         request.metadata_mut().insert("client-name", AsciiMetadataValue::from_static(MIGRATION_CLIENT));
@@ -265,6 +286,7 @@ impl Server {
         let mut grpc = tonic::client::Grpc::new(self.channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX);
         let sent = async {
             grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
+            Condition::require_all(conditions).await?;
             grpc.unary(request, path, proto::codec::Codec::<R, R::Response>::default()).await
         };
         let answer = timeout(limit, sent).await.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")));
@@ -409,6 +431,12 @@ impl Server {
         let answer =
             self.call(own::GetMigrationRequest { namespace, with_lacking: true, ..Default::default() }).await?;
         Ok(answer.lost_at.map(|_| answer.lacking))
+    }
+
+    /// Returns the messages between workflows that have not arrived, after a short wait. Version 0.3.0 does not tell.
+    pub async fn waiting_messages(&self) -> Result<Option<own::WaitingMessages>, Failed> {
+        let namespace = self.namespace.clone();
+        Ok(self.call(own::GetMigrationRequest { namespace, with_messages: true, ..Default::default() }).await?.messages)
     }
 
     /// Returns the task queues that have settings.

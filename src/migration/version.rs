@@ -1,4 +1,4 @@
-//! The version of a Temporal server. docs/reference/migration.md lists what older ones leave out of their answers.
+//! The version of a source. docs/reference/migration.md lists what older ones of Temporal leave out of their answers.
 
 use anyhow::ensure;
 
@@ -41,6 +41,19 @@ pub fn require_supported(source: &Server) -> anyhow::Result<()> {
         "{source} does not tell its version (GetSystemInfo); {needs}"
     );
     Ok(())
+}
+
+/// Fails if an Everstep source is too old to tell whether a move would lose something.
+pub async fn require_exportable(source: &Server) -> anyhow::Result<()> {
+    ensure!(!source.is_everstep() || source.migration().await?.lost_at.is_some(), too_old_to_export(source));
+    Ok(())
+}
+
+pub fn too_old_to_export(source: &Server) -> String {
+    format!(
+        "{source} runs version 0.3.0, which does not tell of messages that wait between its workflows, so a move could lose them: \
+         upgrade its nodes first. It can keep its data format"
+    )
 }
 
 /// Reports the source's version, and what it cannot tell.

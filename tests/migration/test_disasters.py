@@ -1,4 +1,4 @@
-"""A side of a migration is restored or recovered, or loses a node, or a command stalls."""
+"""A side of a migration is restored or recovered, or loses a node."""
 
 import asyncio
 import contextlib
@@ -9,11 +9,10 @@ import signal
 import sqlite3
 import subprocess
 import tarfile
-import threading
 
 import pytest
 from older import Older
-from servers import EVERSTEP, PATIENCE, ROOT, Commands, Everstep, Temporal, eventually
+from servers import EVERSTEP, ROOT, Commands, Everstep, Temporal, eventually
 from temporalio.api.workflowservice.v1 import SignalWorkflowExecutionRequest
 from temporalio.client import Client
 from temporalio.service import RPCError
@@ -205,59 +204,6 @@ def test_a_restored_target_cannot_reopen_temporal_or_take_over_again(tmp_path):
         assert "its original may be serving" in asyncio.run(commands.run("import finish", code=1))
         for step in (["import undo", "--force", "--yes"], ["import finish"], ["import verify"]):
             asyncio.run(commands.run(*step))
-
-
-class Held(Older):
-    """Holds the next change of the namespace back until it is released."""
-
-    def __init__(self, temporal):
-        super().__init__(temporal)
-        self.has_arrived, self.is_released = threading.Event(), threading.Event()
-
-    def relay(self, path, request, call):
-        if path.endswith("UpdateNamespace") and not self.has_arrived.is_set():
-            self.has_arrived.set()
-            self.is_released.wait(PATIENCE)
-        return super().relay(path, request, call)
-
-
-def test_an_undo_wins_every_race_with_finish(tmp_path):
-    async def overtake(slow, fast):
-        """Returns the errors of a step that stalls at its first change of Temporal, and those of the other step."""
-        with Held(temporal) as relay:
-            process = await Commands(target, relay, "n").start(*slow)
-            assert await asyncio.to_thread(relay.has_arrived.wait, PATIENCE)
-            other = await direct.start(*fast)
-            errors = (await other.communicate())[1]
-            relay.is_released.set()
-            return (await process.communicate())[1], errors
-
-    def is_open():
-        described = json.loads(temporal.cli("operator namespace describe -n n --output json"))
-        return described["namespaceInfo"]["data"]["everstep-successor"] == ""
-
-    async def race():
-        assert b"everstep: " in (await overtake(["import finish"], ["import undo", "--yes"]))[0]
-        assert is_open()
-        await eventually(can_copy)
-        finish = await direct.start("import finish")
-        await eventually(is_closed)
-        finish.kill()
-        await finish.communicate()
-        assert b"an `undo` has begun" in (await overtake(["import undo", "--yes"], ["import finish"]))[1]
-        assert is_open()
-
-    async def can_copy():
-        process = await direct.start("import copy")
-        await process.communicate()
-        return process.returncode == 0
-
-    async def is_closed():
-        return not is_open()
-
-    with Temporal(tmp_path / "temporal", "--namespace", "n") as temporal, Everstep(tmp_path / "target") as target:
-        direct = Commands(target, temporal, "n")
-        asyncio.run(race())
 
 
 def test_a_node_that_would_miss_the_seal_stops_an_export(tmp_path):

@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use everstep_base::client::MIGRATION_CLIENT;
+use proto::temporal::api::schedule::v1::SchedulePatch;
 use statemachine::state::migration::Stage;
 use statemachine::system::sweep::may_have_older_runs;
 use statemachine::Reject;
@@ -56,10 +57,21 @@ pub async fn pass<T>(
             "the namespace {name:?} holds history files, and can only be read"
         ))
         .into()),
-        Some(_) => {
-            Err(ApiError::Unavailable(format!("the namespace {name:?} is sealed for an export to another server")))
-        }
+        Some(_) => Err(sealed(name)),
     }
+}
+
+/// Refuses all but a pause of a sealed namespace's schedule. Anything else is a late request of an earlier migration.
+pub fn pass_patch(namespace: &Namespace, patch: &SchedulePatch) -> Result<(), ApiError> {
+    let is_sealed = namespace.migration.is_some_and(|migration| migration.stage() == Stage::Sealed);
+    match is_sealed && *patch != (SchedulePatch { pause: patch.pause.clone(), ..Default::default() }) {
+        true => Err(sealed(name_of(namespace))),
+        false => Ok(()),
+    }
+}
+
+fn sealed(name: &str) -> ApiError {
+    ApiError::Unavailable(format!("the namespace {name:?} is sealed for an export to another server"))
 }
 
 /// Waits until the namespace is no longer being imported.

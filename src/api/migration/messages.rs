@@ -6,6 +6,7 @@ use everstep_cluster::{Consistency, Target};
 use everstep_reads::requests::GetOutbox;
 use proto::everstep::admin::v1::ListQuarantinedRequest;
 use proto::everstep::migration_service::v1::WaitingMessages;
+use statemachine::quarantine::waiting_messages;
 use tokio::time::{sleep, Instant};
 
 use crate::errors::ApiError;
@@ -38,7 +39,7 @@ pub async fn await_delivery(
         let page = page.map_err(|status| ApiError::Unavailable(status.message().into()))?;
         for row in page.quarantined.into_iter().filter_map(|one| one.quarantine) {
             let is_ours = row.subject.as_ref().is_some_and(|subject| subject.namespace_id == namespace_id);
-            if is_ours && row.messages > row.handled.max(row.discarded) {
+            if is_ours && waiting_messages(&row) > 0 {
                 found.are_under_way |= row.releasing;
                 found.quarantined = found.quarantined.or(row.subject.filter(|_| !row.releasing));
             }

@@ -21,6 +21,7 @@ use super::visibility::{count_matches, list_page};
 use crate::call::Call;
 use crate::errors::ApiError;
 use crate::frontend::{namespace_metadata, require_registered, Frontend, Namespace, CALL_TIMEOUT};
+use crate::migration::gate;
 use crate::{search_attributes, validate};
 
 /// Looks up the request's namespace. Fails if the cluster's data format is too old for schedules.
@@ -161,6 +162,7 @@ pub async fn patch(
     let request = &mut call.message;
     validate::request_id(&mut request.request_id)?;
     validate::schedule::patch(request.patch.as_ref())?;
+    request.patch.iter().try_for_each(|patch| gate::pass_patch(&namespace, patch))?;
     let starts_workflows = request
         .patch
         .as_ref()

@@ -19,11 +19,13 @@ use statemachine::migration::MESSAGE_TIME;
 use statemachine::tables::id_bytes;
 use tokio::time::{sleep, sleep_until, Instant};
 
+use super::claim::Claim;
 use super::run::{Copier, Outcome};
 use super::{
-    begin, claim, copier, is_undone, namespace, record, require_movable, require_no_hand_over, rewind, standalone,
-    standing, with_copies, Standing,
+    begin, copier, namespace, record, require_movable, require_no_hand_over, rewind, standalone, standing, with_copies,
+    Standing,
 };
+use crate::condition::GRACE;
 use crate::lists::Pages;
 use crate::progress::Progress;
 use crate::references::References;
@@ -32,7 +34,7 @@ use crate::schedules::given_up;
 use crate::server::Server;
 use crate::settings::{self, Names};
 use crate::workers::{Queues, Watch};
-use crate::{durable, endpoints, fence, messages, now, owner, runs, Concessions, Migration};
+use crate::{durable, endpoints, messages, now, owner, runs, Concessions, Migration};
 
 /// How long the source is left alone before the last pass, so that the pass finds the clients that still use it.
 const QUIET_TIME: Duration = Duration::from_secs(5);
@@ -119,37 +121,32 @@ async fn hand_over(
     durable::require_for_seal(&migration.source, concessions).await?;
     let (began, target) = (now(), &migration.target);
     let lost_at = target.migration().await?.lost_at;
-    let epoch = begin(migration).await?.import_epoch;
-    let own = claim(target, epoch, 0).await?;
+    let row = begin(migration).await?;
+    let (epoch, was_claimed) = (row.import_epoch, row.migration.is_some_and(|migration| migration.claim != 0));
+    let claim = Claim::take(migration, epoch).await?;
+    if was_claimed && migration.source.is_everstep() {
+        // The earlier command may still lift the seal.
+        sleep(GRACE).await;
+    }
     // Nothing can use a sealed source, but requests that were under way may end after `began`.
     let quiet_since = if migration.source.is_everstep() { now() + SEALING_TIME.as_nanos() as i64 } else { began };
     let copier = copier(migration, Some(epoch), Some(quiet_since)).await?;
     let prepared = async {
-        let may_finish = prepare(&copier, concessions, report).await?;
+        let may_finish = prepare(&copier, &claim, concessions, report).await?;
         let is_whole = target.migration().await?.lost_at == lost_at;
         ensure!(is_whole, "{target} has had a recovery or a resync meanwhile, and may lack copies: run `finish` again");
         Ok(may_finish)
     };
     let prepared = prepared.await;
     if !matches!(prepared, Ok(true)) {
-        // The claim fails if another command has taken over, which then decides about the source. If it has reopened
-        // the source already, it could not know what this command has closed since.
-        let reopened = async {
-            match claim(target, epoch, own).await {
-                Err(_) if is_undone(target, epoch).await? => owner::reopen(migration, epoch).await.map(drop),
-                Err(error) if owner::successor(&migration.source).await?.is_some() => Err(error),
-                Err(_) => fence::reopen(&migration.source).await,
-                Ok(_) => owner::reopen(migration, epoch).await.map(drop),
-            }
-        };
-        if let Err(error) = reopened.await {
+        if let Err(error) = claim.give_up(migration).await {
             eprintln!(
                 "The source may still be sealed, or have paused schedules or closed task queues, until you run `finish` or `undo`: {error:#}"
             );
         }
         return prepared.map(|_| None);
     }
-    let finish = FinishImport { closed_since: began - MESSAGE_TIME, began, claim: own };
+    let finish = FinishImport { closed_since: began - MESSAGE_TIME, began, claim: claim.id };
     target
         .change_import(epoch, Kind::FinishImport(finish))
         .await
@@ -158,7 +155,12 @@ async fn hand_over(
 }
 
 /// Makes the copy complete. Returns false if something would stay behind that the operator has not given up.
-async fn prepare(copier: &Arc<Copier>, concessions: Concessions, report: &mut Report) -> anyhow::Result<bool> {
+async fn prepare(
+    copier: &Arc<Copier>,
+    claim: &Claim,
+    concessions: Concessions,
+    report: &mut Report,
+) -> anyhow::Result<bool> {
     let (migration, epoch) = (&copier.migration, copier.epoch.unwrap_or_default());
     let (source, target) = (&migration.source, &migration.target);
     let mut watch =
@@ -167,12 +169,13 @@ async fn prepare(copier: &Arc<Copier>, concessions: Concessions, report: &mut Re
     let quiet_until = Instant::now() + QUIET_TIME;
     if let Some(watch) = &mut watch {
         rewind::remove_lost(copier, copier.checked_until(), report).await?;
-        match owner::record_successor(migration, epoch).await {
+        match owner::record_successor(&claim.source, target, epoch).await {
             Err(failed) if failed.is_not_offered() => {
                 report.note(format!("nothing keeps another cluster from importing the namespace too: {failed}"))
             }
             recorded => is_marked = recorded.map(|()| true)?,
         }
+        let quiet_until = quiet_until.max(Instant::now() + GRACE);
         let mut queues = Queues::default();
         let copies = runs::listed(target, target.open_runs_query().await?);
         copies.map_ok(|run| queues.add(TaskQueueType::Workflow, &run.task_queue)).try_collect::<()>().await?;
@@ -180,7 +183,7 @@ async fn prepare(copier: &Arc<Copier>, concessions: Concessions, report: &mut Re
         watch.probe(&queues).await?;
         sleep_until(quiet_until).await;
     } else {
-        seal(copier, concessions, report).await?;
+        seal(copier, claim, concessions, report).await?;
         before_pause = given_up::before_pause(migration).await?;
         if before_pause.problem_count > 0 && !concessions.leave_refused {
             given_up::add_to(report, before_pause.problems);
@@ -231,12 +234,17 @@ async fn prepare(copier: &Arc<Copier>, concessions: Concessions, report: &mut Re
 }
 
 /// Seals an Everstep source, and waits until what was under way there has arrived.
-async fn seal(copier: &Arc<Copier>, concessions: Concessions, report: &mut Report) -> anyhow::Result<()> {
+async fn seal(
+    copier: &Arc<Copier>,
+    claim: &Claim,
+    concessions: Concessions,
+    report: &mut Report,
+) -> anyhow::Result<()> {
     let source = &copier.migration.source;
-    owner::seal_for_cluster(&copier.migration, copier.epoch.unwrap_or_default()).await?;
+    owner::seal_for_cluster(&claim.source, &copier.migration.target, copier.epoch.unwrap_or_default()).await?;
     let rewound = rewind::remove_lost(copier, copier.checked_until(), report);
     tokio::try_join!(rewound, durable::require_for_seal(source, concessions), sleep(SEALING_TIME).map(Ok))?;
-    messages::require_delivered(source, report).await
+    messages::require_delivered(source).await
 }
 
 /// Fails if Temporal has lost events that were copied, or what this command has written, because it does not tell of a restore.

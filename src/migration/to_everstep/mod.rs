@@ -1,5 +1,6 @@
 //! Moves a namespace into an Everstep cluster: `check` and `copy`, and in `cut` the last pass of `finish`.
 
+mod claim;
 mod cut;
 mod forecast;
 mod last_outcome;
@@ -17,22 +18,20 @@ use anyhow::{bail, Context};
 use everstep_base::config::Config;
 use futures::{Stream, StreamExt, TryStreamExt};
 use proto::everstep::migration::v1::op::Kind;
-use proto::everstep::migration::v1::{BeginImport, Claim, CopiedRun, RecordCopy, UndoImport};
+use proto::everstep::migration::v1::{BeginImport, CopiedRun, RecordCopy};
 use proto::temporal::api::common::v1::WorkflowExecution;
 use statemachine::limits::Limits;
-use statemachine::migration::UNDO_CLAIM;
 use statemachine::op::NamespaceMetadata;
 use statemachine::state::migration::Stage;
 use statemachine::state::{self};
-use statemachine::system::namespace::is_deleted;
 use statemachine::time::MINUTE;
 
+pub(super) use self::claim::undo;
 pub(super) use self::cut::{finish, is_recovered_since_finish, SEALING_TIME};
 use self::parts::Trial;
 use self::run::{Copier, Outcome};
 use super::progress::Progress;
 use super::report::{Problem, Report};
-use super::server::Server;
 use super::settings::{self, Names};
 use super::{endpoints, name_is_taken, now, owner, runs, Migration};
 use crate::lists::Pages;
@@ -120,29 +119,6 @@ async fn require_no_hand_over(migration: &Migration, epoch: i64) -> anyhow::Resu
         Standing::Finished(_) => bail!("{}", finished(migration)),
         Standing::NotBegun | Standing::Copying(_) => bail!(LOST_HAND_OVER),
     }
-}
-
-/// Returns whether the import can no longer be finished, because an `undo` has begun or ended.
-async fn is_undone(target: &Server, epoch: i64) -> anyhow::Result<bool> {
-    let row = target.migration().await?.namespace.filter(|row| row.import_epoch == epoch && !is_deleted(row));
-    Ok(row.is_none_or(|row| row.migration.is_some_and(|migration| migration.claim == UNDO_CLAIM)))
-}
-
-/// Takes the right to finish the import from all other commands, or only from the claim `only_from`.
-async fn claim(target: &Server, epoch: i64, only_from: u64) -> anyhow::Result<u64> {
-    let claim = rand::random_range(1..UNDO_CLAIM);
-    target.change_import(epoch, Kind::Claim(Claim { claim, only_from })).await?;
-    Ok(claim)
-}
-
-pub(super) async fn undo(migration: &Migration) -> anyhow::Result<bool> {
-    let epoch = unfinished(migration).await?.import_epoch;
-    migration.target.change_import(epoch, Kind::Claim(Claim { claim: UNDO_CLAIM, only_from: 0 })).await?;
-    let is_open = owner::reopen_for_undo(migration, epoch).await?;
-    let deleted = migration.target.change_import(epoch, Kind::UndoImport(UndoImport {})).await;
-    deleted
-        .context("this command may have reopened the source: if another has run `finish` meanwhile, run `verify`")?;
-    Ok(is_open)
 }
 
 async fn copier(

@@ -44,6 +44,8 @@ const SOURCE_KEY: &str = "everstep-source";
 const COPIED_KEY: &str = "everstep-copied-until";
 const CUT_KEY: &str = "everstep-cut";
 const FINISHED_KEY: &str = "everstep-finished";
+/// Has the id of the target's namespace once an `undo` has begun to delete it.
+const UNDONE_KEY: &str = "everstep-undone";
 /// The most by which the clocks of the source and of this machine may differ.
 const CLOCK_MARGIN: i64 = 60 * SECOND;
 /// Runs that closed this shortly before the cut may not have told their parents and children yet.
@@ -57,6 +59,7 @@ pub(super) struct Created {
     copied_until: i64,
     pub cut: Option<i64>,
     pub is_finished: bool,
+    is_undone: bool,
 }
 
 impl Created {
@@ -76,11 +79,13 @@ pub(super) async fn find(migration: &Migration) -> anyhow::Result<Option<Created
     let time = |key| info.data.get(key).and_then(|time| time.parse().ok());
     let (copied_until, cut) = (time(COPIED_KEY).unwrap_or_default(), time(CUT_KEY));
     let is_finished = time(FINISHED_KEY).is_some();
+    let is_undone = cut.is_none() && info.data.get(UNDONE_KEY) == Some(&info.id);
     Ok(Some(Created {
         target: Target { namespace_id: info.id, failover_version: described.failover_version },
         copied_until,
         cut,
         is_finished,
+        is_undone,
     }))
 }
 
@@ -88,6 +93,10 @@ pub(super) async fn find(migration: &Migration) -> anyhow::Result<Option<Created
 async fn begin(migration: &Migration, report: &mut Report) -> anyhow::Result<Created> {
     let (target, found) = (&migration.target, find(migration).await?);
     owner::require_no_other(migration, found.as_ref().map(Created::successor)).await?;
+    ensure!(
+        found.as_ref().is_none_or(|found| !found.is_undone),
+        "an `undo` has begun: run it to its end, and then copy again"
+    );
     survey::obstacle_of_target(target).await.map_or(Ok(()), |obstacle| Err(anyhow::anyhow!("{obstacle}")))?;
     if found.is_none() {
         let mut info = migration.namespace.namespace_info.clone().unwrap_or_default();
@@ -230,7 +239,7 @@ pub(super) async fn finish(migration: &Arc<Migration>, concessions: Concessions)
         None => {
             let prepared = prepare(migration, &created, concessions, &mut report).await;
             if !matches!(prepared, Ok(Some(_))) {
-                owner::reopen(migration, created.successor()).await?;
+                owner::reopen(&migration.source, &migration.target, created.successor()).await?;
             }
             let Some(prepared) = prepared? else {
                 return Ok(report.conclude("", "Nothing was handed over. Remove the causes of what is named above, wait for it to end, or give it up with --leave-refused."));
@@ -347,8 +356,12 @@ async fn prepare(
     }
     record_given_up(migration, report).await?;
     sleep(SEALING_TIME).await;
-    messages::require_delivered(source, report).await?;
+    messages::require_delivered(source).await?;
     let cut = owner::seal(source, successor, true).await?;
+    ensure!(
+        find(migration).await?.is_some_and(|found| found.successor() == successor && !found.is_undone),
+        "an `undo` has begun meanwhile, and nothing was handed over: run `undo --force`, and then `undo`"
+    );
     record(migration, CUT_KEY, cut).await?;
     Ok(Some(cut))
 }
@@ -443,9 +456,13 @@ pub(super) async fn check_undo(migration: &Migration) -> anyhow::Result<Created>
     Ok(created)
 }
 
+/// Marks the copy before it looks for a cut, and `finish` looks for that mark after its cut. So no copy is both deleted and used.
 pub(super) async fn undo(migration: &Migration) -> anyhow::Result<bool> {
-    let (source, own) = (&migration.source, check_undo(migration).await?.successor());
-    let is_open = owner::reopen_for_undo(migration, own).await?;
-    migration.target.call(DeleteNamespaceRequest { namespace: source.namespace.clone(), ..Default::default() }).await?;
+    let (Migration { source, target, .. }, created) = (migration, check_undo(migration).await?);
+    let (own, namespace_id) = (created.successor(), created.target.namespace_id);
+    ensure!(!owner::is_cut_for(source, own).await?, owner::IS_CUT);
+    owner::put_data(target, UNDONE_KEY, namespace_id.clone()).await?;
+    let is_open = owner::reopen_for_undo(source, target, own).await?;
+    target.call(DeleteNamespaceRequest { namespace_id, ..Default::default() }).await?;
     Ok(is_open)
 }

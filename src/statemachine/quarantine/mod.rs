@@ -39,6 +39,11 @@ const REFUSED_ENTRIES_KEPT: u64 = 10_000;
 /// Maximum length of a stored failure reason. A panic message may contain a whole payload.
 pub const REASON_BYTES_MAX: usize = 500;
 
+/// Returns how many messages a release has yet to deliver.
+pub fn waiting_messages(row: &Quarantine) -> u64 {
+    row.messages.saturating_sub(row.handled.max(row.discarded))
+}
+
 /// Records that the replicas have agreed to refuse an entry of the shard's own log.
 pub fn record_refusal(ctx: &mut Context<'_, '_>, refusal: &Refusal) -> Result<(), Fault> {
     let mut totals = tables::quarantine_totals(ctx.txn)?;

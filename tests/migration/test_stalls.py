@@ -1,0 +1,153 @@
+"""A command stalls while another one goes on."""
+
+import asyncio
+import contextlib
+import json
+import threading
+
+import grpc
+import pytest
+from older import Older
+from servers import PATIENCE, Commands, Everstep, Temporal, eventually
+from temporalio.api.workflowservice.v1 import PatchScheduleRequest
+
+
+class Held(Older):
+    """Stalls at a method until it is released: holds its requests back, holds its answers back, or refuses it."""
+
+    def __init__(self, temporal, method, stall="request"):
+        super().__init__(temporal)
+        self.method, self.stall = method, stall
+        self.has_arrived, self.is_released = threading.Event(), threading.Event()
+
+    def __exit__(self, *error):
+        self.is_released.set()
+        super().__exit__(*error)
+
+    def relay(self, path, request, call):
+        if not path.endswith(self.method) or self.is_released.is_set():
+            return super().relay(path, request, call)
+        answer = super().relay(path, request, call) if self.stall == "answer" else None
+        self.has_arrived.set()
+        if self.stall == "refusal":
+            call.abort(grpc.StatusCode.UNAVAILABLE, "the link is down")
+        self.is_released.wait(PATIENCE)
+        return super().relay(path, request, call) if answer is None else answer
+
+
+async def copy_again(commands, direction="import"):
+    """Copies as soon as the target has deleted the last copy."""
+
+    async def can_copy():
+        process = await commands.start(f"{direction} copy")
+        await process.communicate()
+        return process.returncode == 0
+
+    await eventually(can_copy)
+
+
+def test_an_undo_wins_every_race_with_finish(tmp_path):
+    async def overtake(slow, fast):
+        """Returns the errors of a step that stalls at its first change of Temporal, and those of the other step."""
+        with Held(temporal, "UpdateNamespace") as relay:
+            process = await Commands(target, relay, "n").start(*slow)
+            assert await asyncio.to_thread(relay.has_arrived.wait, PATIENCE)
+            other = await direct.start(*fast)
+            errors = (await other.communicate())[1]
+            relay.is_released.set()
+            return (await process.communicate())[1], errors
+
+    def is_open():
+        described = json.loads(temporal.cli("operator namespace describe -n n --output json"))
+        return described["namespaceInfo"]["data"]["everstep-successor"] == ""
+
+    async def race():
+        assert b"everstep: " in (await overtake(["import finish"], ["import undo", "--yes"]))[0]
+        assert is_open()
+        await copy_again(direct)
+        finish = await direct.start("import finish")
+        await eventually(is_closed)
+        finish.kill()
+        await finish.communicate()
+        assert b"an `undo` has begun" in (await overtake(["import undo", "--yes"], ["import finish"]))[1]
+        assert is_open()
+
+    async def is_closed():
+        return not is_open()
+
+    with Temporal(tmp_path / "temporal", "--namespace", "n") as temporal, Everstep(tmp_path / "target") as target:
+        direct = Commands(target, temporal, "n")
+        asyncio.run(race())
+
+
+def test_an_undo_that_stalls_across_a_later_import_leaves_the_source_closed(tmp_path):
+    async def stall(step, *where):
+        relay = relays.enter_context(Held(temporal, *where))
+        process = await Commands(target, relay, "n").start(*step)
+        assert await asyncio.to_thread(relay.has_arrived.wait, PATIENCE)
+        return relay, process
+
+    async def overtake():
+        _, finish = await stall(["import finish"], "PatchSchedule", "answer")
+        finish.kill()
+        await finish.communicate()
+        undo, force = ["import undo", "--yes"], ["import undo", "--force", "--yes"]
+        stalled = [
+            await stall(undo, "UpdateNamespace", "request"),
+            await stall(force, "UpdateNamespace", "refusal"),
+            await stall(undo, "DescribeSchedule", "answer"),
+            await stall(undo, "PatchSchedule", "refusal"),
+            await stall(force, "PatchSchedule", "refusal"),
+        ]
+        await direct.run(*undo)
+        await copy_again(direct)
+        await direct.run("import finish")
+        for relay, process in stalled:
+            relay.is_released.set()
+            await process.communicate()
+            assert process.returncode == 1
+            assert json.loads(temporal.cli("schedule describe -n n -s s -o json"))["schedule"]["state"].get("paused")
+
+    with (
+        Temporal(tmp_path / "temporal", "--namespace", "n") as temporal,
+        Everstep(tmp_path / "target") as target,
+        contextlib.ExitStack() as relays,
+    ):
+        temporal.cli("schedule create -n n -s s --interval 3000d --type T --task-queue q")
+        direct = Commands(target, temporal, "n")
+        asyncio.run(eventually(lambda: asyncio.to_thread(lambda: "s" in temporal.cli("schedule list -n n").split())))
+        asyncio.run(overtake())
+
+
+def test_a_sealed_source_refuses_a_late_request_to_resume_a_schedule(tmp_path):
+    with Everstep(tmp_path / "source", "--namespace", "n") as source, Everstep(tmp_path / "target") as target:
+        source.cli("schedule create -n n -s s --interval 3000d --type T --task-queue q")
+        asyncio.run(Commands(source, target, "n").run("export finish"))
+        with grpc.insecure_channel(source.address) as channel, pytest.raises(grpc.RpcError, match="is sealed"):
+            channel.unary_unary("/temporal.api.workflowservice.v1.WorkflowService/PatchSchedule")(
+                PatchScheduleRequest(namespace="n", schedule_id="s", patch={"unpause": "late"}).SerializeToString(),
+                metadata=[("client-name", "everstep-migration")],
+            )
+
+
+def test_a_stalled_undo_of_an_export_deletes_no_namespace_that_serves(tmp_path):
+    async def overtake():
+        await direct.run("export copy")
+        with Held(temporal, "DeleteNamespace") as relay:
+            stalled = await Commands(source, relay, "n").start("export undo", "--yes")
+            assert await asyncio.to_thread(relay.has_arrived.wait, PATIENCE)
+            assert "an `undo` has begun" in await direct.run("export finish", code=1)
+            await direct.run("export undo", "--yes")
+            await copy_again(direct, "export")
+            await direct.run("export finish")
+            relay.is_released.set()
+            await stalled.communicate()
+        await direct.run("export verify")
+
+    with (
+        Everstep(tmp_path / "source", "--namespace", "n") as source,
+        Temporal(tmp_path / "temporal", can_import=True) as temporal,
+    ):
+        source.cli("workflow start -n n --type Open --task-queue q --workflow-id open")
+        direct = Commands(source, temporal, "n")
+        asyncio.run(overtake())
