@@ -9,18 +9,25 @@ use std::time::{Duration, SystemTime};
 
 use futures::future::{try_join_all, BoxFuture};
 use futures::FutureExt;
+use tokio::sync::Mutex;
 use tokio::time::Instant;
 use tonic::Status;
 
 use crate::server::Server;
 
+/// How long after its beginning a check spares other requests their own.
+const REUSE: Duration = Duration::from_secs(1);
 /// How long after its beginning a check permits a request.
 const VALIDITY: Duration = Duration::from_secs(3);
 /// How long after the end of a condition a request that it has permitted may arrive.
 pub const GRACE: Duration = Duration::from_secs(4);
 
 #[derive(Clone)]
-pub struct Condition(Arc<dyn Fn() -> BoxFuture<'static, anyhow::Result<bool>> + Send + Sync>);
+pub struct Condition {
+    holds: Arc<dyn Fn() -> BoxFuture<'static, anyhow::Result<bool>> + Send + Sync>,
+    /// The last check that has succeeded.
+    last: Arc<Mutex<Option<Check>>>,
+}
 
 impl Condition {
     /// `holds` reads from `server`, without waiting for its rate limit.
@@ -29,20 +36,53 @@ impl Condition {
         F: Future<Output = anyhow::Result<bool>> + Send + 'static,
     {
         let server = server.unpaced();
-        Self(Arc::new(move || holds(server.clone()).boxed()))
+        Self { holds: Arc::new(move || holds(server.clone()).boxed()), last: Arc::default() }
     }
 
-    /// Fails for good if a condition has ended, and with a status that is retried if the check is too old already.
+    /// Fails for good if a condition has ended, and with a status that is retried if a check is too old already.
     pub async fn require_all(all: &[Self]) -> Result<(), Status> {
-        // Only the time of day goes on while a machine is suspended.
-        let (began, time_of_day) = (Instant::now(), SystemTime::now());
-        let held = try_join_all(all.iter().map(|condition| condition.0())).await;
-        if held.map_err(|error| Status::failed_precondition(format!("not sent: {error:#}")))?.contains(&false) {
+        let checks = try_join_all(all.iter().map(Self::check)).await?;
+        let validity = VALIDITY + checks.iter().map(|check| check.usual).max().unwrap_or_default();
+        match checks.iter().all(|check| check.began.elapsed() <= validity) {
+            true => Ok(()),
+            false => Err(Status::unavailable("not sent, because the check for other commands has taken too long")),
+        }
+    }
+
+    async fn check(&self) -> Result<Check, Status> {
+        let asked = Moment::now();
+        let mut last = self.last.lock().await;
+        if let Some(check) = last.filter(|check| check.began.elapsed() <= REUSE + asked.elapsed()) {
+            return Ok(check);
+        }
+        let (began, usual) = (Moment::now(), last.map_or(Duration::ZERO, |check| check.fastest));
+        if !(self.holds)().await.map_err(|error| Status::failed_precondition(format!("not sent: {error:#}")))? {
             return Err(Status::failed_precondition("not sent, because another command has taken the migration over"));
         }
-        if began.elapsed().max(time_of_day.elapsed().unwrap_or_default()) > VALIDITY {
-            return Err(Status::unavailable("not sent, because the check for other commands has taken too long"));
-        }
-        Ok(())
+        let fastest = if last.is_some() { usual.min(began.elapsed()) } else { began.elapsed() };
+        Ok(*last.insert(Check { began, usual, fastest }))
+    }
+}
+
+#[derive(Clone, Copy)]
+struct Check {
+    began: Moment,
+    /// The time of the fastest earlier check. A server that is always slow gets that much more.
+    usual: Duration,
+    /// Likewise, with this check.
+    fastest: Duration,
+}
+
+/// Has both clocks, because only the time of day goes on while a machine is suspended.
+#[derive(Clone, Copy)]
+struct Moment(Instant, SystemTime);
+
+impl Moment {
+    fn now() -> Self {
+        Self(Instant::now(), SystemTime::now())
+    }
+
+    fn elapsed(&self) -> Duration {
+        self.0.elapsed().max(self.1.elapsed().unwrap_or_default())
     }
 }

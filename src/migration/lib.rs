@@ -36,6 +36,7 @@ mod settings;
 mod standalone;
 mod to_everstep;
 mod to_temporal;
+mod turn;
 mod verify;
 mod version;
 mod workers;
@@ -99,6 +100,11 @@ impl Migration {
             Some(Stage::Sealed) | None => {}
         }
         Ok(Arc::new(Self { source, target, namespace, memory: Default::default() }))
+    }
+
+    /// Returns this migration with clones of its servers that have further conditions.
+    fn through(&self, source: Server, target: Server) -> Arc<Self> {
+        Arc::new(Self { source, target, namespace: self.namespace.clone(), memory: Default::default() })
     }
 
     fn namespace_id(&self) -> &str {

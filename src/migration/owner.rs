@@ -14,6 +14,7 @@ use statemachine::state::migration::Stage;
 
 use super::condition::Condition;
 use super::server::{Failed, Server};
+use super::turn::Turn;
 use super::{fence, schedules, Migration};
 
 /// Prefix of the keys that migrations write into the data of Temporal's namespaces.
@@ -46,17 +47,12 @@ fn while_successor<const N: usize>(source: &Server, expected: [Option<i64>; N]) 
     ))
 }
 
-/// Returns the source for changes that reopen it.
-pub fn while_open(source: &Server) -> Server {
-    while_successor(source, [None])
-}
-
 /// Returns the successor in the data of Temporal's namespace. It is empty once the namespace has been reopened.
 async fn mark(source: &Server) -> anyhow::Result<Option<String>> {
     data(source, SUCCESSOR_KEY).await
 }
 
-async fn data(server: &Server, key: &str) -> anyhow::Result<Option<String>> {
+pub async fn data(server: &Server, key: &str) -> anyhow::Result<Option<String>> {
     Ok(all_data(server).await?.remove(key))
 }
 
@@ -141,13 +137,13 @@ async fn has_begun_elsewhere(source: &Server, target: &Server, own: i64) -> anyh
 
 /// Records the copy `own` and its cluster as the successor of a Temporal namespace. Temporal cannot compare and set, so the
 /// importer reads them back after its last pass, which takes seconds.
-pub async fn record_successor(source: &Server, target: &Server, own: i64) -> Result<(), Failed> {
+pub async fn record_successor(Migration { source, target, .. }: &Migration, own: i64) -> Result<(), Failed> {
     let data = [(SUCCESSOR_KEY, own.to_string()), (CLUSTER_KEY, target.cluster().unwrap_or_default().into())];
     put_all_data(&while_successor(source, [None, Some(own)]), data).await
 }
 
 /// Seals an Everstep source for the copy `own` in the target's cluster. The namespace's data cannot change afterwards.
-pub async fn seal_for_cluster(source: &Server, target: &Server, own: i64) -> anyhow::Result<()> {
+pub async fn seal_for_cluster(Migration { source, target, .. }: &Migration, own: i64) -> anyhow::Result<()> {
     if source.migration().await?.namespace.is_some_and(|row| row.migration.is_none()) {
         put_data(source, CLUSTER_KEY, target.cluster().unwrap_or_default().into()).await?;
     }
@@ -183,13 +179,6 @@ pub async fn reopen(source: &Server, target: &Server, own: i64) -> anyhow::Resul
     Ok(successor)
 }
 
-/// Returns whether [`reopen`] has opened the source. Fails if it was handed over to the copy `own`, which must then not be deleted.
-pub async fn reopen_for_undo(source: &Server, target: &Server, own: i64) -> anyhow::Result<bool> {
-    let successor = reopen(source, target, own).await?;
-    ensure!(successor != Some(own), IS_CUT);
-    Ok(successor.is_none())
-}
-
 /// Lets a source serve again, whoever has taken over by now.
 pub async fn reopen_by_force(source: &Server) -> anyhow::Result<()> {
     let closed = while_successor(source, [None, successor(source).await?]);
@@ -211,7 +200,15 @@ pub async fn reopen_by_force(source: &Server) -> anyhow::Result<()> {
 
 /// Takes back what `finish` has done to the source's task queues and schedules.
 async fn resume(source: &Server) -> anyhow::Result<()> {
-    let open = while_open(source);
-    let reopened = fence::reopen(&open).await;
-    schedules::resume_all(&open, schedules::ids(source).await?).await.and(reopened)
+    let open = while_successor(source, [None]);
+    if !source.is_everstep() && mark(source).await?.is_none() {
+        // No `finish` has written to this namespace's data, or may.
+        return schedules::resume_all(&open, schedules::ids(source).await?).await;
+    }
+    let (turn, ids) = (Turn::take(&open).await?, schedules::ids(source).await);
+    if !ids.as_ref().is_ok_and(Vec::is_empty) || !fence::recorded(source).await?.is_empty() {
+        turn.begin().await;
+    }
+    let reopened = fence::reopen(&turn.server).await;
+    schedules::resume_all(&turn.server, ids?).await.and(reopened)
 }

@@ -268,10 +268,8 @@ impl Server {
 
     /// Sends a request once.
     pub async fn call_once<R: Rpc>(&self, message: R, limit: Duration) -> Result<R::Response, Failed> {
+        self.pacer.take(1.0).await;
         let method = everstep_base::audit::method_of::<R>();
-        let is_read = READ_PREFIXES.iter().any(|prefix| method.starts_with(prefix));
-        let conditions = if is_read { &[] } else { self.conditions.as_slice() };
-        self.pacer.take((1 + conditions.len()) as f64).await;
         let mut request = Request::new(message);
         request.set_timeout(limit);
         request.metadata_mut().insert("client-name", AsciiMetadataValue::from_static(MIGRATION_CLIENT));
@@ -286,7 +284,9 @@ impl Server {
         let mut grpc = tonic::client::Grpc::new(self.channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX);
         let sent = async {
             grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
-            Condition::require_all(conditions).await?;
+            if !READ_PREFIXES.iter().any(|prefix| method.starts_with(prefix)) {
+                Condition::require_all(&self.conditions).await?;
+            }
             grpc.unary(request, path, proto::codec::Codec::<R, R::Response>::default()).await
         };
         let answer = timeout(limit, sent).await.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")));
@@ -471,8 +471,11 @@ impl Server {
             .unwrap_or_default())
     }
 
-    pub async fn import(&self, epoch: i64, item: own::import_request::Item) -> Result<(), Failed> {
-        self.call(own::ImportRequest { namespace: self.namespace.clone(), epoch, item: Some(item) }).await.map(drop)
+    /// Fails unless `claim` is still the import's.
+    pub async fn import(&self, epoch: i64, claim: u64, item: own::import_request::Item) -> Result<(), Failed> {
+        self.call(own::ImportRequest { namespace: self.namespace.clone(), epoch, claim: Some(claim), item: Some(item) })
+            .await
+            .map(drop)
     }
 
     /// Returns what the server has of each run.

@@ -35,6 +35,18 @@ class Held(Older):
         return super().relay(path, request, call) if answer is None else answer
 
 
+def create_schedule(server):
+    async def is_listed():
+        return "s" in server.cli("schedule list -n n").split()
+
+    server.cli("schedule create -n n -s s --interval 3000d --type T --task-queue q")
+    asyncio.run(eventually(is_listed))
+
+
+def is_paused(server):
+    return json.loads(server.cli("schedule describe -n n -s s -o json"))["schedule"]["state"].get("paused")
+
+
 async def copy_again(commands, direction="import"):
     """Copies as soon as the target has deleted the last copy."""
 
@@ -96,38 +108,81 @@ def test_an_undo_that_stalls_across_a_later_import_leaves_the_source_closed(tmp_
             await stall(undo, "UpdateNamespace", "request"),
             await stall(force, "UpdateNamespace", "refusal"),
             await stall(undo, "DescribeSchedule", "answer"),
-            await stall(undo, "PatchSchedule", "refusal"),
             await stall(force, "PatchSchedule", "refusal"),
         ]
+        relay, process = await stall(undo, "PatchSchedule", "refusal")
         await direct.run(*undo)
+        temporal.cli("schedule toggle -n n -s s --pause")
+        relay.is_released.set()
+        await process.communicate()
+        assert is_paused(temporal), "the user's pause must outlast the stalled command"
+        temporal.cli("schedule toggle -n n -s s --unpause")
         await copy_again(direct)
         await direct.run("import finish")
         for relay, process in stalled:
             relay.is_released.set()
             await process.communicate()
             assert process.returncode == 1
-            assert json.loads(temporal.cli("schedule describe -n n -s s -o json"))["schedule"]["state"].get("paused")
+            assert is_paused(temporal)
 
     with (
         Temporal(tmp_path / "temporal", "--namespace", "n") as temporal,
         Everstep(tmp_path / "target") as target,
         contextlib.ExitStack() as relays,
     ):
-        temporal.cli("schedule create -n n -s s --interval 3000d --type T --task-queue q")
+        create_schedule(temporal)
         direct = Commands(target, temporal, "n")
-        asyncio.run(eventually(lambda: asyncio.to_thread(lambda: "s" in temporal.cli("schedule list -n n").split())))
+        asyncio.run(overtake())
+
+
+def test_a_stalled_copy_does_not_overwrite_the_last_pass(tmp_path):
+    async def overtake():
+        with (
+            Held(temporal, "DescribeSchedule", "answer") as of_copy,
+            Held(temporal, "ListClosedWorkflowExecutions", "answer") as of_finish,
+        ):
+            copy = await Commands(target, of_copy, "n").start("import copy")
+            assert await asyncio.to_thread(of_copy.has_arrived.wait, PATIENCE)
+            temporal.cli("schedule toggle -n n -s s --pause")
+            finish = await Commands(target, of_finish, "n").start("import finish")
+            assert await asyncio.to_thread(of_finish.has_arrived.wait, PATIENCE)
+            for relay, process, code in ((of_copy, copy, 1), (of_finish, finish, 0)):
+                relay.is_released.set()
+                errors = (await process.communicate())[1]
+                assert process.returncode == code, errors
+        assert is_paused(target)
+
+    with Temporal(tmp_path / "temporal", "--namespace", "n") as temporal, Everstep(tmp_path / "target") as target:
+        create_schedule(temporal)
         asyncio.run(overtake())
 
 
 def test_a_sealed_source_refuses_a_late_request_to_resume_a_schedule(tmp_path):
     with Everstep(tmp_path / "source", "--namespace", "n") as source, Everstep(tmp_path / "target") as target:
-        source.cli("schedule create -n n -s s --interval 3000d --type T --task-queue q")
+        create_schedule(source)
         asyncio.run(Commands(source, target, "n").run("export finish"))
         with grpc.insecure_channel(source.address) as channel, pytest.raises(grpc.RpcError, match="is sealed"):
             channel.unary_unary("/temporal.api.workflowservice.v1.WorkflowService/PatchSchedule")(
                 PatchScheduleRequest(namespace="n", schedule_id="s", patch={"unpause": "late"}).SerializeToString(),
                 metadata=[("client-name", "everstep-migration")],
             )
+
+
+def test_an_export_does_not_end_after_its_source_was_reopened_by_force(tmp_path):
+    async def overtake():
+        with Held(temporal, "CreateSchedule", "refusal") as relay:
+            stalled = await Commands(source, relay, "n").start("export finish")
+            assert await asyncio.to_thread(relay.has_arrived.wait, PATIENCE)
+            await Commands(source, temporal, "n").run("export undo", "--force", "--yes")
+            relay.is_released.set()
+            assert b"another command has taken" in (await stalled.communicate())[1]
+
+    with (
+        Everstep(tmp_path / "source", "--namespace", "n") as source,
+        Temporal(tmp_path / "temporal", can_import=True) as temporal,
+    ):
+        create_schedule(source)
+        asyncio.run(overtake())
 
 
 def test_a_stalled_undo_of_an_export_deletes_no_namespace_that_serves(tmp_path):

@@ -223,16 +223,23 @@ async fn standalone(frontend: &Frontend, call: Call<GetStandaloneRequest>) -> Re
 async fn import(frontend: &Frontend, call: Call<ImportRequest>) -> Result<(), ApiError> {
     let (name, deadline) = (call.message.namespace.clone(), call.until(CALL_TIMEOUT));
     authorize(frontend, &call, &name)?;
-    let epoch = call.message.epoch;
+    let (epoch, claim) = (call.message.epoch, call.message.claim);
+    let is_overtaken = |row: &state::Namespace| claim.zip(row.migration).is_some_and(|(claim, it)| claim != it.claim);
     let stage =
         |row: &state::Namespace| row.migration.filter(|_| row.import_epoch == epoch).map(|migration| migration.stage());
     // The shard refuses a copy after the import's end, so the local row will do unless it is older than the import.
     let namespace = match frontend.namespaces.by_name(&name).await {
-        Ok(row) if stage(&row).is_some() && matches!(call.message.item, Some(Item::Run(_))) => row,
+        Ok(row) if stage(&row).is_some() && !is_overtaken(&row) && matches!(call.message.item, Some(Item::Run(_))) => {
+            row
+        }
         _ => Arc::new(find(frontend, &call, &name).await?.ok_or_else(|| Reject::namespace_not_found(&name))?),
     };
     let mut metadata = namespace_metadata(&namespace);
     match stage(&namespace) {
+        // The item may be older than what the other command's last pass has copied.
+        Some(Stage::Copying) if is_overtaken(&namespace) => {
+            return Err(Reject::failed_precondition("another `copy`, `finish` or `undo` has begun meanwhile").into())
+        }
         Some(Stage::Copying) => {}
         Some(Stage::HistoryFiles) => metadata.retention = 0,
         Some(Stage::Waking | Stage::Sealed) | None => return Err(migration::not_importing(&name).into()),

@@ -194,14 +194,18 @@ impl Importer<'_> {
             // An open run's file may end with the events of a workflow task that the server never stored.
             let (workflow_id, run_id) = (run.workflow_id.clone(), run.run_id.clone());
             self.target
-                .import(self.epoch, Item::RemovedRun(proto::everstep::migration::v1::RemoveRun { workflow_id, run_id }))
+                .import(
+                    self.epoch,
+                    0,
+                    Item::RemovedRun(proto::everstep::migration::v1::RemoveRun { workflow_id, run_id }),
+                )
                 .await?;
         }
         history
             .iter_mut()
             .for_each(|event| self.names.add_attributes(events::search_attributes(event).map(|all| &*all)));
         for part in parts(run, &history, &state) {
-            if let Some(reason) = refusal(self.target.import(self.epoch, Item::Run(part)).await)? {
+            if let Some(reason) = refusal(self.target.import(self.epoch, 0, Item::Run(part)).await)? {
                 return Ok(Some(reason));
             }
         }

@@ -1,6 +1,9 @@
-//! Decides among commands that run at once. The latest to *claim* the import at the target may close and reopen the source.
+//! Decides among commands that run at once. Only the latest to *claim* the import at the target may write to the copy and close
+//! the source. Each `finish` has a claim of its own, all `copy` commands share one, and so do all `undo` commands.
 
-use anyhow::Context;
+use std::sync::Arc;
+
+use anyhow::{ensure, Context};
 use proto::everstep::migration::v1::{self as ops, op::Kind, UndoImport};
 use statemachine::migration::UNDO_CLAIM;
 use statemachine::state::migration::Stage;
@@ -8,44 +11,64 @@ use statemachine::state::Namespace;
 use statemachine::system::namespace::is_deleted;
 
 use super::unfinished;
-use crate::condition::Condition;
+use crate::condition::{Condition, GRACE};
 use crate::server::Server;
-use crate::{fence, owner, Migration};
+use crate::{owner, turn, Migration};
 
+/// A new import has this claim.
+const COPY_CLAIM: u64 = 0;
+
+#[derive(Clone, Copy)]
 pub struct Claim {
     pub id: u64,
-    /// The source, for changes that must cease when another command claims the import.
-    pub source: Server,
-    epoch: i64,
+    pub epoch: i64,
 }
 
 impl Claim {
-    /// Takes the right to finish the import from all other commands.
-    pub async fn take(migration: &Migration, epoch: i64) -> anyhow::Result<Self> {
-        Self::take_from(migration, epoch, 0).await
+    pub async fn for_copy(migration: &Migration, import: &Namespace) -> anyhow::Result<Self> {
+        Self::take(migration, import, COPY_CLAIM).await
     }
 
-    async fn take_from(migration: &Migration, epoch: i64, only_from: u64) -> anyhow::Result<Self> {
-        let id = rand::random_range(1..UNDO_CLAIM);
-        migration.target.change_import(epoch, Kind::Claim(ops::Claim { claim: id, only_from })).await?;
-        let stands = Condition::new(&migration.target, move |target| async move {
-            Ok(namespace(&target).await?.is_some_and(|row| claim_of(&row) == Some(id)))
-        });
-        Ok(Self { id, source: migration.source.only_while(stands), epoch })
+    pub async fn for_finish(migration: &Migration, import: &Namespace) -> anyhow::Result<Self> {
+        Self::take(migration, import, rand::random_range(1..UNDO_CLAIM)).await
     }
 
-    /// Reopens the source after a `finish` that has failed, unless another `finish` has taken over, which then decides about it.
-    /// A command that has reopened the source already could not know what this one has closed since.
-    pub async fn give_up(self, migration: &Migration) -> anyhow::Result<()> {
-        let (Self { id, epoch, .. }, Migration { source, target, .. }) = (self, migration);
-        match Self::take_from(migration, epoch, id).await {
-            Ok(renewed) => owner::reopen(&renewed.source, target, epoch).await.map(drop),
-            Err(_) if is_undone(target, epoch).await? => {
-                owner::reopen(&until_next_finish(migration), target, epoch).await.map(drop)
-            }
-            Err(error) if owner::successor(source).await?.is_some() => Err(error),
-            Err(_) => fence::reopen(&owner::while_open(source)).await,
+    async fn take(migration: &Migration, import: &Namespace, id: u64) -> anyhow::Result<Self> {
+        let (epoch, earlier) = (import.import_epoch, claim_of(import).unwrap_or_default());
+        if id != earlier {
+            migration.target.change_import(epoch, Kind::Claim(ops::Claim { claim: id, only_from: 0 })).await?;
         }
+        if earlier != COPY_CLAIM && migration.source.is_everstep() {
+            // The earlier command may still lift the seal.
+            tokio::time::sleep(GRACE).await;
+        }
+        Ok(Self { id, epoch })
+    }
+
+    /// Returns the migration for changes that must cease when another command claims the import, or reopens the source.
+    pub async fn guard(&self, migration: &Migration) -> anyhow::Result<Arc<Migration>> {
+        let (Self { id, epoch }, Migration { source, target, .. }) = (*self, migration);
+        let stands = Condition::new(target, move |target| async move {
+            Ok(namespace(&target).await?.is_some_and(|row| row.import_epoch == epoch && claim_of(&row) == Some(id)))
+        });
+        Ok(migration.through(turn::until_next(source).await?.only_while(stands.clone()), target.only_while(stands)))
+    }
+
+    /// Reopens the source, unless another `finish` has taken over. Returns the successor if the source stays closed.
+    async fn reopen(&self, migration: &Migration) -> anyhow::Result<Option<i64>> {
+        let id = self.id;
+        let alone = Condition::new(&migration.target, move |target| async move { is_alone(&target, id).await });
+        owner::reopen(&migration.source.only_while(alone), &migration.target, self.epoch).await
+    }
+
+    /// Takes back what a `finish` that has failed has done to the source, unless another one has taken over.
+    pub async fn give_up(&self, migration: &Migration) -> anyhow::Result<()> {
+        ensure!(is_alone(&migration.target, self.id).await?, "another `finish` has taken over");
+        self.reopen(migration).await?;
+        // This spares the next command its wait, and fails if there is one already.
+        let release = ops::Claim { claim: COPY_CLAIM, only_from: self.id };
+        migration.target.change_import(self.epoch, Kind::Claim(release)).await.ok();
+        Ok(())
     }
 }
 
@@ -53,33 +76,27 @@ pub async fn undo(migration: &Migration) -> anyhow::Result<bool> {
     let (target, epoch) = (&migration.target, unfinished(migration).await?.import_epoch);
     target.change_import(epoch, Kind::Claim(ops::Claim { claim: UNDO_CLAIM, only_from: 0 })).await?;
     let undone = async {
-        let is_open = owner::reopen_for_undo(&until_next_finish(migration), target, epoch).await?;
+        let successor = Claim { id: UNDO_CLAIM, epoch }.reopen(migration).await?;
+        ensure!(successor != Some(epoch), owner::IS_CUT);
         target.change_import(epoch, Kind::UndoImport(UndoImport {})).await?;
-        anyhow::Ok(is_open)
+        Ok(successor.is_none())
     };
     undone
         .await
         .context("the `undo` is not complete: run it again, or `verify` if another command has run `finish` meanwhile")
 }
 
-/// Returns the source for changes that must cease when a `finish` claims this import, or a later one.
-fn until_next_finish(migration: &Migration) -> Server {
-    migration.source.only_while(Condition::new(&migration.target, |target| async move {
-        Ok(namespace(&target).await?.is_none_or(|row| matches!(claim_of(&row), Some(0 | UNDO_CLAIM))))
-    }))
-}
-
-/// Returns whether the import can no longer be finished, because an `undo` has begun or ended.
-async fn is_undone(target: &Server, epoch: i64) -> anyhow::Result<bool> {
-    let row = namespace(target).await?.filter(|row| row.import_epoch == epoch);
-    Ok(row.is_none_or(|row| claim_of(&row) == Some(UNDO_CLAIM)))
+/// Returns whether no `finish` but that with the claim `own` has claimed or finished an import.
+async fn is_alone(target: &Server, own: u64) -> anyhow::Result<bool> {
+    let is_free = |row| claim_of(&row).is_some_and(|claim| [own, COPY_CLAIM, UNDO_CLAIM].contains(&claim));
+    Ok(namespace(target).await?.is_none_or(is_free))
 }
 
 async fn namespace(target: &Server) -> anyhow::Result<Option<Namespace>> {
     Ok(target.migration().await?.namespace.filter(|row| !is_deleted(row)))
 }
 
-/// Returns the claim of an unfinished import, or 0 if it has none.
+/// Returns the claim of an unfinished import.
 fn claim_of(row: &Namespace) -> Option<u64> {
     row.migration.filter(|migration| migration.stage() == Stage::Copying).map(|migration| migration.claim)
 }

@@ -121,18 +121,13 @@ async fn hand_over(
     durable::require_for_seal(&migration.source, concessions).await?;
     let (began, target) = (now(), &migration.target);
     let lost_at = target.migration().await?.lost_at;
-    let row = begin(migration).await?;
-    let (epoch, was_claimed) = (row.import_epoch, row.migration.is_some_and(|migration| migration.claim != 0));
-    let claim = Claim::take(migration, epoch).await?;
-    if was_claimed && migration.source.is_everstep() {
-        // The earlier command may still lift the seal.
-        sleep(GRACE).await;
-    }
+    let claim = Claim::for_finish(migration, &begin(migration).await?).await?;
+    let epoch = claim.epoch;
     // Nothing can use a sealed source, but requests that were under way may end after `began`.
     let quiet_since = if migration.source.is_everstep() { now() + SEALING_TIME.as_nanos() as i64 } else { began };
-    let copier = copier(migration, Some(epoch), Some(quiet_since)).await?;
+    let copier = copier(&claim.guard(migration).await?, Some(&claim), Some(quiet_since)).await?;
     let prepared = async {
-        let may_finish = prepare(&copier, &claim, concessions, report).await?;
+        let may_finish = prepare(&copier, concessions, report).await?;
         let is_whole = target.migration().await?.lost_at == lost_at;
         ensure!(is_whole, "{target} has had a recovery or a resync meanwhile, and may lack copies: run `finish` again");
         Ok(may_finish)
@@ -155,12 +150,7 @@ async fn hand_over(
 }
 
 /// Makes the copy complete. Returns false if something would stay behind that the operator has not given up.
-async fn prepare(
-    copier: &Arc<Copier>,
-    claim: &Claim,
-    concessions: Concessions,
-    report: &mut Report,
-) -> anyhow::Result<bool> {
+async fn prepare(copier: &Arc<Copier>, concessions: Concessions, report: &mut Report) -> anyhow::Result<bool> {
     let (migration, epoch) = (&copier.migration, copier.epoch.unwrap_or_default());
     let (source, target) = (&migration.source, &migration.target);
     let mut watch =
@@ -169,7 +159,7 @@ async fn prepare(
     let quiet_until = Instant::now() + QUIET_TIME;
     if let Some(watch) = &mut watch {
         rewind::remove_lost(copier, copier.checked_until(), report).await?;
-        match owner::record_successor(&claim.source, target, epoch).await {
+        match owner::record_successor(migration, epoch).await {
             Err(failed) if failed.is_not_offered() => {
                 report.note(format!("nothing keeps another cluster from importing the namespace too: {failed}"))
             }
@@ -183,7 +173,7 @@ async fn prepare(
         watch.probe(&queues).await?;
         sleep_until(quiet_until).await;
     } else {
-        seal(copier, claim, concessions, report).await?;
+        seal(copier, concessions, report).await?;
         before_pause = given_up::before_pause(migration).await?;
         if before_pause.problem_count > 0 && !concessions.leave_refused {
             given_up::add_to(report, before_pause.problems);
@@ -234,14 +224,9 @@ async fn prepare(
 }
 
 /// Seals an Everstep source, and waits until what was under way there has arrived.
-async fn seal(
-    copier: &Arc<Copier>,
-    claim: &Claim,
-    concessions: Concessions,
-    report: &mut Report,
-) -> anyhow::Result<()> {
+async fn seal(copier: &Arc<Copier>, concessions: Concessions, report: &mut Report) -> anyhow::Result<()> {
     let source = &copier.migration.source;
-    owner::seal_for_cluster(&claim.source, &copier.migration.target, copier.epoch.unwrap_or_default()).await?;
+    owner::seal_for_cluster(&copier.migration, copier.epoch.unwrap_or_default()).await?;
     let rewound = rewind::remove_lost(copier, copier.checked_until(), report);
     tokio::try_join!(rewound, durable::require_for_seal(source, concessions), sleep(SEALING_TIME).map(Ok))?;
     messages::require_delivered(source).await

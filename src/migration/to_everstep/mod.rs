@@ -27,6 +27,7 @@ use statemachine::state::{self};
 use statemachine::time::MINUTE;
 
 pub(super) use self::claim::undo;
+use self::claim::Claim;
 pub(super) use self::cut::{finish, is_recovered_since_finish, SEALING_TIME};
 use self::parts::Trial;
 use self::run::{Copier, Outcome};
@@ -123,7 +124,7 @@ async fn require_no_hand_over(migration: &Migration, epoch: i64) -> anyhow::Resu
 
 async fn copier(
     migration: &Arc<Migration>,
-    epoch: Option<i64>,
+    claim: Option<&Claim>,
     quiet_since: Option<i64>,
 ) -> anyhow::Result<Arc<Copier>> {
     let answer = migration.target.migration().await?;
@@ -145,7 +146,8 @@ async fn copier(
         trial: Trial { namespace, limits },
         config,
         copied_until,
-        epoch,
+        epoch: claim.map(|claim| claim.epoch),
+        claim: claim.map_or(0, |claim| claim.id),
         quiet_since,
     }))
 }
@@ -212,8 +214,9 @@ pub(super) async fn check(migration: &Arc<Migration>) -> anyhow::Result<Report> 
 
 pub(super) async fn copy(migration: &Arc<Migration>) -> anyhow::Result<Report> {
     require_movable(migration, standing(migration).await?).await?;
-    let (began, epoch) = (now(), begin(migration).await?.import_epoch);
-    let (copier, mut report) = (copier(migration, Some(epoch), None).await?, Report::default());
+    let (began, claim) = (now(), Claim::for_copy(migration, &begin(migration).await?).await?);
+    let migration = &claim.guard(migration).await?;
+    let (copier, mut report) = (copier(migration, Some(&claim), None).await?, Report::default());
     settings::copy_search_attributes(migration, &Names::default(), &mut report).await?;
     rewind::remove_lost(&copier, copier.checked_until(), &mut report).await?;
     let mut found = copy_runs(&copier, "copied", &mut report).await?;
@@ -225,7 +228,7 @@ pub(super) async fn copy(migration: &Arc<Migration>) -> anyhow::Result<Report> {
     } else {
         migration
             .target
-            .change_import(epoch, Kind::RecordCopy(RecordCopy { copied_until: began - CLOSED_LAG_MAX }))
+            .change_import(claim.epoch, Kind::RecordCopy(RecordCopy { copied_until: began - CLOSED_LAG_MAX }))
             .await?;
     }
     let next = "Run `copy` again, or stop the source's workers and clients and run `finish`.";

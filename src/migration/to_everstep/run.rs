@@ -39,6 +39,8 @@ pub struct Copier {
     pub copied_until: i64,
     /// The import to write to. `None`: runs are only tried.
     pub epoch: Option<i64>,
+    /// The claim that the import must still have.
+    pub claim: u64,
     /// When `finish` began, from which time on the source must have no workers and clients.
     pub quiet_since: Option<i64>,
 }
@@ -137,7 +139,7 @@ impl Copier {
     /// Sends an item to the target. If runs are only tried, asks whether the target may deliver its callbacks.
     pub async fn send(&self, item: Item) -> Result<(), Failed> {
         match self.epoch {
-            Some(epoch) => self.migration.target.import(epoch, item).await,
+            Some(epoch) => self.migration.target.import(epoch, self.claim, item).await,
             None => self.migration.target.check_callbacks(waiting_callbacks(&item)).await,
         }
     }

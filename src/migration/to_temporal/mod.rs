@@ -28,14 +28,16 @@ use tokio::time::{sleep, Instant};
 use tonic::Code;
 
 use self::run::{Exported, Target};
+use super::condition::Condition;
 use super::progress::Progress;
 use super::report::{Problem, Report};
 use super::schedules::{given_up, Pause};
 use super::settings::{self, refusal, Names};
 use super::to_everstep::SEALING_TIME;
+use super::turn::{self, Turn};
 use super::{
     durable, endpoints, messages, name_is_taken, now, owner, rfc3339, runs, schedules, standalone, Concessions,
-    Migration,
+    Migration, Server,
 };
 
 /// Keys in the data of the target's namespace: the source's namespace id, the time before which all closed runs are
@@ -52,6 +54,8 @@ const CLOCK_MARGIN: i64 = 60 * SECOND;
 const MESSAGE_TIME: i64 = 2 * SECOND;
 /// How long Temporal may take until all its services know a new namespace or search attribute.
 const CACHE_TIME: Duration = Duration::from_secs(20);
+/// Attempts to delete a namespace by its id. While Temporal deletes another one that way, it only waits for that.
+const DELETIONS_MAX: u32 = 20;
 
 /// The target's namespace, which this migration has created.
 pub(super) struct Created {
@@ -67,6 +71,24 @@ impl Created {
     pub fn successor(&self) -> i64 {
         let hash = blake3::hash(self.target.namespace_id.as_bytes());
         hash.as_bytes().first_chunk().map_or(1, |first| i64::from_be_bytes(*first) | 1)
+    }
+
+    /// Returns the target for changes that must cease when this copy is deleted, or its data gets the key.
+    fn until(&self, target: &Server, key: &'static str) -> Server {
+        let id = self.target.namespace_id.clone();
+        target.only_while(Condition::new(target, move |target| {
+            let id = id.clone();
+            async move {
+                let info = target.describe_namespace().await?.and_then(|described| described.namespace_info);
+                Ok(info.is_some_and(|info| info.id == id && !info.data.contains_key(key)))
+            }
+        }))
+    }
+
+    /// Holds until the source is reopened by force.
+    fn is_cut(&self, source: &Server) -> Condition {
+        let own = self.successor();
+        Condition::new(source, move |source| async move { owner::is_cut_for(&source, own).await })
     }
 }
 
@@ -153,6 +175,7 @@ pub(super) async fn copy(migration: &Arc<Migration>) -> anyhow::Result<Report> {
     let (until, mut report) = (now() - CLOCK_MARGIN, Report::default());
     let created = begin(migration, &mut report).await?;
     ensure!(created.cut.is_none(), "`finish` has begun to hand the namespace over; run it again");
+    let migration = &migration.through(migration.source.clone(), created.until(&migration.target, CUT_KEY));
     let query = format!("CloseTime < '{}'", rfc3339(until));
     export_runs(migration, &created.target, &query, i64::MAX, &mut report).await?;
     record(migration, COPIED_KEY, until).await?;
@@ -237,7 +260,9 @@ pub(super) async fn finish(migration: &Arc<Migration>, concessions: Concessions)
     let cut = match created.cut {
         Some(cut) => cut,
         None => {
-            let prepared = prepare(migration, &created, concessions, &mut report).await;
+            let guarded = migration
+                .through(turn::until_next(&migration.source).await?, created.until(&migration.target, CUT_KEY));
+            let prepared = prepare(&guarded, &created, concessions, &mut report).await;
             if !matches!(prepared, Ok(Some(_))) {
                 owner::reopen(&migration.source, &migration.target, created.successor()).await?;
             }
@@ -260,6 +285,9 @@ pub(super) async fn finish(migration: &Arc<Migration>, concessions: Concessions)
     if created.is_finished {
         return Ok(Report::default().conclude(done, ""));
     }
+    let target = created.until(&migration.target, FINISHED_KEY).only_while(created.is_cut(&migration.source));
+    let turn = Turn::take(&target).await?;
+    let migration = &migration.through(migration.source.clone(), turn.server.clone());
     // The export finds the other problems again.
     report.problems.retain(|problem| problem.kind == "schedule");
     report = Report { problem_count: report.problems.len(), counts: Default::default(), ..report };
@@ -290,7 +318,7 @@ pub(super) async fn finish(migration: &Arc<Migration>, concessions: Concessions)
     deployments::export(migration, &mut report).await?;
     settings::copy_queue_settings(migration, Names::default(), &mut report).await?;
     endpoints::copy(migration, &mut report).await?;
-    export_schedules(migration, &mut report).await?;
+    export_schedules(migration, &turn, &mut report).await?;
     report.count("seconds", started.elapsed().as_secs_f64().ceil() as i64);
     if report.problem_count > 0 && !concessions.leave_refused {
         let advice = "What is named above has not arrived. Before you start workers, run `finish` again, or give it up with --leave-refused.";
@@ -393,7 +421,7 @@ async fn record_given_up(migration: &Migration, report: &Report) -> anyhow::Resu
 }
 
 /// Returns a schedule with a running workflow beside which its overlap policy allows no other.
-async fn first_overlapping(source: &crate::Server) -> anyhow::Result<Option<String>> {
+async fn first_overlapping(source: &Server) -> anyhow::Result<Option<String>> {
     for id in schedules::ids(source).await? {
         if schedules::describe(source, &id).await?.is_some_and(|schedule| schedule.runs_exclusively()) {
             return Ok(Some(id));
@@ -412,7 +440,7 @@ fn refuse_overlap(schedule: Option<String>, concessions: Concessions) -> anyhow:
 }
 
 /// Creates each schedule as a migration has paused it, and then resumes them, which backfills the times of the pause.
-async fn export_schedules(migration: &Migration, report: &mut Report) -> anyhow::Result<()> {
+async fn export_schedules(migration: &Migration, turn: &Turn, report: &mut Report) -> anyhow::Result<()> {
     let (target, mut created) = (&migration.target, Vec::new());
     for id in schedules::ids(&migration.source).await? {
         let Some(schedule) = schedules::describe(&migration.source, &id).await? else { continue };
@@ -441,6 +469,9 @@ async fn export_schedules(migration: &Migration, report: &mut Report) -> anyhow:
         }
     }
     report.count("schedules", created.len());
+    if !created.is_empty() {
+        turn.begin().await;
+    }
     schedules::resume_all(target, created).await
 }
 
@@ -459,10 +490,16 @@ pub(super) async fn check_undo(migration: &Migration) -> anyhow::Result<Created>
 /// Marks the copy before it looks for a cut, and `finish` looks for that mark after its cut. So no copy is both deleted and used.
 pub(super) async fn undo(migration: &Migration) -> anyhow::Result<bool> {
     let (Migration { source, target, .. }, created) = (migration, check_undo(migration).await?);
-    let (own, namespace_id) = (created.successor(), created.target.namespace_id);
+    let (own, id) = (created.successor(), &created.target.namespace_id);
     ensure!(!owner::is_cut_for(source, own).await?, owner::IS_CUT);
-    owner::put_data(target, UNDONE_KEY, namespace_id.clone()).await?;
-    let is_open = owner::reopen_for_undo(source, target, own).await?;
-    target.call(DeleteNamespaceRequest { namespace_id, ..Default::default() }).await?;
-    Ok(is_open)
+    owner::put_data(&created.until(target, CUT_KEY), UNDONE_KEY, id.clone()).await?;
+    let successor = owner::reopen(source, target, own).await?;
+    ensure!(successor != Some(own), owner::IS_CUT);
+    for _ in 0..DELETIONS_MAX {
+        target.call(DeleteNamespaceRequest { namespace_id: id.clone(), ..Default::default() }).await?;
+        if target.describe_namespace().await?.and_then(|it| it.namespace_info).is_none_or(|info| info.id != *id) {
+            return Ok(successor.is_none());
+        }
+    }
+    bail!("{target} has not deleted its copy: run `undo` again")
 }
