@@ -102,7 +102,7 @@ impl Nodes {
             .collect()
     }
 
-    /// Returns the first node that answers, or an upgraded one that it names. A node that is starting is the last choice.
+    /// Returns the first node that answers, or an upgraded one that it names. A node that is starting or leaving is the last choice.
     pub(super) async fn first(&self) -> anyhow::Result<Answer> {
         self.first_within(ANSWER_TIMEOUT).await
     }
@@ -110,17 +110,20 @@ impl Nodes {
     /// Like `first`, but the client waits for `limit` in each RPC.
     pub(super) async fn first_within(&self, limit: Duration) -> anyhow::Result<Answer> {
         let connector = self.connector()?;
-        let (mut failures, mut starting) = (Vec::new(), None);
+        let (mut failures, mut last_choice) = (Vec::new(), None);
         for address in &self.address {
             match ask(&connector, address, limit).await {
-                Ok(answer) if has_all_shards(&answer.1) => {
+                Ok(answer) if has_all_shards(&answer.1) && !is_leaving(&answer.1) => {
                     return Ok(ask_upgraded(&connector, &answer.1, limit).await.unwrap_or(answer));
                 }
-                Ok(answer) => starting = starting.or(Some(answer)),
+                Ok(answer) if last_choice.as_ref().is_none_or(|(_, first)| !has_all_shards(first)) => {
+                    last_choice = Some(answer)
+                }
+                Ok(_) => {}
                 Err(error) => failures.push(format!("{address}: {error:#}")),
             }
         }
-        starting.ok_or_else(|| anyhow!("no node answers: {}", failures.join("; ")))
+        last_choice.ok_or_else(|| anyhow!("no node answers: {}", failures.join("; ")))
     }
 }
 
@@ -159,6 +162,11 @@ async fn ask(connector: &Connector, address: &str, limit: Duration) -> anyhow::R
         Ok((client, status))
     };
     timeout(STATUS_TIMEOUT, answer).await.unwrap_or_else(|_| Err(anyhow!("no answer")))
+}
+
+/// Returns whether the node that has answered is being removed, or has been.
+fn is_leaving(status: &ClusterStatusResponse) -> bool {
+    status.nodes.iter().find(|node| node.node_id == status.answered_by).is_none_or(|node| node.member == "leaving")
 }
 
 /// Asks a node with a newer version than the one that has answered, which lacks its alarms and its checks of a request.

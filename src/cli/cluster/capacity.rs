@@ -39,7 +39,8 @@ pub(super) struct Shards {
 impl Shards {
     pub(super) async fn run(self, output: Output) -> anyhow::Result<()> {
         let (Self { count, dry_run, nodes, waiting, .. }, mut splits) = (self, Vec::new());
-        let answer = nodes.any().await?.split_shards(SplitShardsRequest { shards: count, dry_run }).await;
+        let (mut client, before) = nodes.first().await?;
+        let answer = client.split_shards(SplitShardsRequest { shards: count, dry_run }).await;
         report(
             answer.map(|answer| {
                 answer.map(|planned| {
@@ -49,6 +50,10 @@ impl Shards {
             }),
             "",
         )?;
+        let earlier = before.wanted_shards;
+        if !dry_run && earlier > shard_count(&before) && count.is_some_and(|count| count != earlier) {
+            output.step(&format!("this replaces the unfinished request for {}", data_shards(earlier)))?;
+        }
         let result = match count {
             None => "no further split will begin; `everstep cluster status` shows whether one is under way".into(),
             Some(count) if dry_run => {

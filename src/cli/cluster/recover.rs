@@ -83,7 +83,7 @@ impl Recover {
         let silent = recovery.require_lost(&plan, &Neighbours::new(&config, connector)).await?;
         self.require_fenced(&plan.survivors, &silent)?;
         let loss = match is_alone {
-            true => warning(node, &plan.lost, &Vec::from_iter(plan.kept.values().map(|kept| kept.last.index))),
+            true => warning(node, &plan.lost),
             false => warning_for_several(&plan),
         };
         self.confirm.ask(
@@ -186,14 +186,14 @@ impl Recover {
 }
 
 /// Returns the confirmation prompt's warning about the data that a recovery may lose.
-fn warning(node: u64, lost: &[u64], ends: &[u64]) -> String {
-    let (lost, ends) = (list(lost), list(ends));
+fn warning(node: u64, lost: &[u64]) -> String {
+    let lost = list(lost);
     format!(
         "Node {node} will continue without the nodes {lost}.\n\
          Changes that they acknowledged and node {node} has not received are lost: the newest starts, signals and results,\n\
          and more if node {node} was down or cut off before.\n\
-         The other nodes can never return with their data. If one of them still has its data, compare first: the logs of node {node}\n\
-         end at the entries {ends} (system shard, then the data shards). Recover the node whose logs end highest.\n\
+         The other nodes can never return with their data. If one of them still has its data, compare its list of replicas\n\
+         with the one below, and recover the node whose shards have the latest entries.\n\
          The data gets this version's format, which earlier versions may not know.\n"
     )
 }
@@ -262,8 +262,8 @@ mod tests {
     }
 
     #[test]
-    fn the_warning_names_the_nodes_and_how_far_the_logs_go() {
-        let text = warning(2, &[1, 3], &[40, 7]);
-        assert!(text.contains("without the nodes 1, 3.") && text.contains("end at the entries 40, 7 "), "{text}");
+    fn the_warning_names_the_lost_nodes() {
+        let text = warning(2, &[1, 3]);
+        assert!(text.contains("without the nodes 1, 3."), "{text}");
     }
 }
