@@ -27,9 +27,9 @@ def omit_newer_fields(message):
                 omit_newer_fields(inner)
 
 
-class Older(grpc.GenericRpcHandler, contextlib.AbstractContextManager):
+class Relay(grpc.GenericRpcHandler, contextlib.AbstractContextManager):
     def __init__(self, temporal):
-        self.version, self.channel = "1.20.4", grpc.insecure_channel(temporal.address)
+        self.channel = grpc.insecure_channel(temporal.address)
         self.server = grpc.server(concurrent.futures.ThreadPoolExecutor(16), [self])
         self.address = f"127.0.0.1:{self.server.add_insecure_port('127.0.0.1:0')}"
         self.server.start()
@@ -39,18 +39,26 @@ class Older(grpc.GenericRpcHandler, contextlib.AbstractContextManager):
         self.channel.close()
 
     def service(self, details):
-        if any(part in details.method for part in NEWER_CALLS):
-            return None
         return grpc.unary_unary_rpc_method_handler(lambda request, call: self.relay(details.method, request, call))
+
+    def relay(self, path, request, call):
+        try:
+            return self.channel.unary_unary(path)(request, timeout=call.time_remaining())
+        except grpc.RpcError as error:
+            call.abort(error.code(), error.details())
+
+
+class Older(Relay):
+    version = "1.20.4"
+
+    def service(self, details):
+        return None if any(part in details.method for part in NEWER_CALLS) else super().service(details)
 
     def relay(self, path, request, call):
         method = path.split("/")[-1]
         if method in NEED_ADVANCED_VISIBILITY:
             call.abort(grpc.StatusCode.INVALID_ARGUMENT, "Operation not supported. Please use on Elasticsearch")
-        try:
-            answer = self.channel.unary_unary(path)(request, timeout=call.time_remaining())
-        except grpc.RpcError as error:
-            call.abort(error.code(), error.details())
+        answer = super().relay(path, request, call)
         if "WorkflowService" not in path:
             return answer
         message = getattr(api, f"{method}Response").FromString(answer)

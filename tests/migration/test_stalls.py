@@ -7,12 +7,12 @@ import threading
 
 import grpc
 import pytest
-from older import Older
+from older import Relay
 from servers import PATIENCE, Commands, Everstep, Temporal, eventually
 from temporalio.api.workflowservice.v1 import PatchScheduleRequest
 
 
-class Held(Older):
+class Held(Relay):
     """Stalls at a method until it is released: holds its requests back, holds its answers back, or refuses it."""
 
     def __init__(self, temporal, method, stall="request"):
@@ -139,7 +139,7 @@ def test_a_stalled_copy_does_not_overwrite_the_last_pass(tmp_path):
     async def overtake():
         with (
             Held(temporal, "DescribeSchedule", "answer") as of_copy,
-            Held(temporal, "ListClosedWorkflowExecutions", "answer") as of_finish,
+            Held(temporal, "ListWorkflowExecutions", "answer") as of_finish,
         ):
             copy = await Commands(target, of_copy, "n").start("import copy")
             assert await asyncio.to_thread(of_copy.has_arrived.wait, PATIENCE)
