@@ -110,20 +110,20 @@ impl Nodes {
     /// Like `first`, but the client waits for `limit` in each RPC.
     pub(super) async fn first_within(&self, limit: Duration) -> anyhow::Result<Answer> {
         let connector = self.connector()?;
-        let (mut failures, mut last_choice) = (Vec::new(), None);
+        let (mut failures, mut answers) = (Vec::new(), Vec::new());
         for address in &self.address {
             match ask(&connector, address, limit).await {
-                Ok(answer) if has_all_shards(&answer.1) && !is_leaving(&answer.1) => {
-                    return Ok(ask_upgraded(&connector, &answer.1, limit).await.unwrap_or(answer));
-                }
-                Ok(answer) if last_choice.as_ref().is_none_or(|(_, first)| !has_all_shards(first)) => {
-                    last_choice = Some(answer)
-                }
-                Ok(_) => {}
+                Ok(answer) => answers.push(answer),
                 Err(error) => failures.push(format!("{address}: {error:#}")),
             }
+            if answers.last().is_some_and(|(_, status)| has_all_shards(status) && !is_leaving(status)) {
+                break;
+            }
         }
-        last_choice.ok_or_else(|| anyhow!("no node answers: {}", failures.join("; ")))
+        let best = answers.into_iter().min_by_key(|(_, status)| (!has_all_shards(status), is_leaving(status)));
+        let best = best.ok_or_else(|| anyhow!("no node answers: {}", failures.join("; ")))?;
+        let upgraded = if has_all_shards(&best.1) { ask_upgraded(&connector, &best.1, limit).await } else { None };
+        Ok(upgraded.unwrap_or(best))
     }
 }
 
@@ -166,7 +166,8 @@ async fn ask(connector: &Connector, address: &str, limit: Duration) -> anyhow::R
 
 /// Returns whether the node that has answered is being removed, or has been.
 fn is_leaving(status: &ClusterStatusResponse) -> bool {
-    status.nodes.iter().find(|node| node.node_id == status.answered_by).is_none_or(|node| node.member == "leaving")
+    let own = status.nodes.iter().find(|node| node.node_id == status.answered_by);
+    own.is_none_or(|node| ["leaving", "removed"].contains(&node.member.as_str()))
 }
 
 /// Asks a node with a newer version than the one that has answered, which lacks its alarms and its checks of a request.
