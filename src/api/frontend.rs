@@ -264,8 +264,8 @@ impl Frontend {
         kind: OpKind,
         deadline: Instant,
     ) -> impl Future<Output = Result<Done, ApiError>> + Send + use<'f> {
-        let target = Target::Workflow { namespace_id, workflow_id };
-        let committed = self.router.propose(target, op::Op { kind: Some(kind) }, deadline);
+        let op = op::Op { kind: Some(kind) };
+        let committed = self.router.propose_for_client((namespace_id, workflow_id), &op, QueryResults::new(), deadline);
         async move { accepted(committed.await?) }
     }
 
@@ -277,8 +277,8 @@ impl Frontend {
         results: QueryResults,
         deadline: Instant,
     ) -> impl Future<Output = Result<Done, ApiError>> + Send + use<'f> {
-        let target = Target::Workflow { namespace_id: &task.namespace_id, workflow_id: &task.workflow_id };
-        let committed = self.router.propose_with_query_results(target, &op::Op { kind: Some(kind) }, results, deadline);
+        let op = op::Op { kind: Some(kind) };
+        let committed = self.router.propose_for_client((&task.namespace_id, &task.workflow_id), &op, results, deadline);
         async move { accepted(committed.await?) }
     }
 

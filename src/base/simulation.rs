@@ -62,6 +62,7 @@ pub enum Safeguard {
     DispatchedPlaces,
     OnlyVoterAsks,
     CatchUp,
+    SealAtLeader,
 }
 
 pub fn install(simulator: &'static dyn Simulator) {

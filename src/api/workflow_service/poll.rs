@@ -15,7 +15,6 @@ use std::time::Duration;
 use everstep_auth::Grant;
 use everstep_base::telemetry::tasks::{self, Poll};
 use everstep_base::telemetry::traces;
-use everstep_cluster::Target;
 use everstep_matching::{PollRequest, PollResult, Started, Task, UndeliveredTask, UnstartedTask};
 use futures::FutureExt;
 use prost_types::Timestamp;
@@ -471,8 +470,9 @@ async fn start(
     let (sender, receiver) = oneshot::channel();
     tokio::spawn(async move {
         let (namespace_id, workflow_id) = (unstarted.task.namespace_id.clone(), unstarted.task.workflow_id.clone());
-        let target = Target::Workflow { namespace_id: &namespace_id, workflow_id: &workflow_id };
-        let committed = router.propose(target, Op { kind: Some(Kind::StartTask(op)) }, deadline).await;
+        let op = Op { kind: Some(Kind::StartTask(op)) };
+        let committed =
+            router.propose_for_client((&namespace_id, &workflow_id), &op, Default::default(), deadline).await;
         let started = committed.map_err(ApiError::from).and_then(accepted);
         match &started {
             Ok(_) => drop(unstarted.done()),

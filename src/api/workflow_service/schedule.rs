@@ -20,7 +20,7 @@ use super::schedule_actions::await_actions;
 use super::visibility::{count_matches, list_page};
 use crate::call::Call;
 use crate::errors::ApiError;
-use crate::frontend::{namespace_metadata, require_registered, Frontend, Namespace, CALL_TIMEOUT};
+use crate::frontend::{accepted, namespace_metadata, require_registered, Frontend, Namespace, CALL_TIMEOUT};
 use crate::migration::gate;
 use crate::{search_attributes, validate};
 
@@ -172,7 +172,14 @@ pub async fn patch(
         await_actions(frontend, &namespace, &schedule_id, deadline).await?;
     }
     let op = op::Kind::Patch(Patch { namespace: Some(namespace_metadata(&namespace)), request: Some(call.message) });
-    propose(frontend, &namespace, &schedule_id, op, deadline).await?;
+    if namespace.migration.is_some() {
+        // Only the migration gets here, and its pause passes the seal.
+        let target = Target::Workflow { namespace_id: &namespace.id, workflow_id: &schedule_id };
+        let op = statemachine::op::Op { kind: Some(Kind::Schedule(Op { kind: Some(op) })) };
+        accepted(frontend.router.propose(target, op, deadline).await?)?;
+    } else {
+        propose(frontend, &namespace, &schedule_id, op, deadline).await?;
+    }
     Ok(service::PatchScheduleResponse {})
 }
 

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use proto::everstep::admin::v1::ClusterStatusResponse;
+use proto::everstep::admin::v1::{ClusterStatusResponse, NodeStatus};
 use statemachine::tables;
 use tokio::time::{sleep, Instant};
 
@@ -40,7 +40,8 @@ impl Server {
     }
 }
 
-/// Only the leader knows what a follower has on its disk, because a node may apply an entry before it has synced it.
+/// Only the leader knows what a follower has on its disk, because a node may apply an entry before it has synced it. A node must also
+/// have applied a seal, to keep to it as a leader.
 fn lacking(status: &ClusterStatusResponse, index: u64, time: i64) -> Vec<Lacking> {
     let leader = status.shards.iter().find(|shard| shard.shard == SYSTEM_SHARD).map(|shard| shard.leader);
     let mut replicas = status.nodes.iter().filter(|node| Some(node.node_id) == leader).flat_map(|node| &node.replicas);
@@ -51,7 +52,10 @@ fn lacking(status: &ClusterStatusResponse, index: u64, time: i64) -> Vec<Lacking
             false => replica.followers.iter().any(|follower| follower.node_id == node && follower.matching >= index),
         })
     };
-    let nodes = status.nodes.iter().filter(|node| !takes_entries(node) || !has_entry(node.node_id));
+    let has_applied =
+        |node: &NodeStatus| node.replicas.iter().any(|it| it.shard == SYSTEM_SHARD && it.applied >= index);
+    let nodes =
+        status.nodes.iter().filter(|node| !takes_entries(node) || !has_entry(node.node_id) || !has_applied(node));
     let nodes = nodes.map(|node| Lacking { name: format!("node {}", node.node_id), is_failing: !takes_entries(node) });
     let backup = backup_of(status).filter(|backup| backup.time <= time);
     let backup = backup.map(|backup| Lacking { name: "the backup".into(), is_failing: !backup.error.is_empty() });
@@ -60,7 +64,7 @@ fn lacking(status: &ClusterStatusResponse, index: u64, time: i64) -> Vec<Lacking
 
 #[cfg(test)]
 mod tests {
-    use proto::everstep::admin::v1::{BackupStatus, FollowerStatus, NodeStatus, ReplicaStatus, ShardStatus};
+    use proto::everstep::admin::v1::{BackupStatus, FollowerStatus, ReplicaStatus, ShardStatus};
 
     use super::*;
 
@@ -69,6 +73,7 @@ mod tests {
         let follower = |(node_id, matching)| FollowerStatus { node_id, matching, ..Default::default() };
         let mut nodes = [1, 2, 3].map(|node_id| NodeStatus { node_id, up: true, ..Default::default() });
         let followers = [(2, 9), (3, 7)].map(follower).into();
+        nodes.iter_mut().for_each(|node| node.replicas = vec![ReplicaStatus { applied: 9, ..Default::default() }]);
         nodes[0].replicas = vec![ReplicaStatus { applied: 9, followers, ..Default::default() }];
         nodes[0].backup = Some(BackupStatus { time: 100, ..Default::default() });
         let shards = vec![ShardStatus { leader: 1, ..Default::default() }];
@@ -77,6 +82,9 @@ mod tests {
             |status: &_, index, time| Vec::from_iter(lacking(status, index, time).into_iter().map(|it| it.name));
         assert!(names(&status, 7, 99).is_empty());
         assert_eq!(names(&status, 8, 100), ["node 3", "the backup"]);
+        status.nodes[2].replicas[0].applied = 6;
+        assert_eq!(names(&status, 7, 99), ["node 3"], "it has only logged the entry");
+        status.nodes[2].replicas[0].applied = 7;
         status.nodes[1].up = false;
         assert_eq!(names(&status, 7, 99), ["node 2"], "it would miss the next entry");
         status.shards[0].leader = 0;

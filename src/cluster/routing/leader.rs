@@ -20,7 +20,9 @@ use statemachine::{op, Format, Rule};
 
 use super::callers::Calls;
 use super::reservations::{propose_reserved, Reservations};
+use super::sealed_namespaces::SealedNamespaces;
 use super::target::{Buffered, Committed, Queries, QueryResults};
+use crate::Directory;
 
 /// Hooks for the workflow queries that a shard's leader buffers in memory. Implemented by `effects`.
 pub trait LeaderHooks: Send + Sync + 'static {
@@ -79,6 +81,8 @@ pub(crate) struct EncodedOp {
     pub(crate) work: Work,
     /// The node that received the client's request, or 0 if no client caused the op.
     pub(crate) caller: u64,
+    /// The namespace whose seal stops the op, or empty.
+    pub(crate) namespace_id: String,
 }
 
 impl EncodedOp {
@@ -107,6 +111,7 @@ impl EncodedOp {
             format,
             work,
             caller: 0,
+            namespace_id: String::new(),
         }
     }
 
@@ -125,6 +130,7 @@ impl EncodedOp {
             format: self.format.number(),
             work: self.work.number(),
             caller: self.caller,
+            namespace_id: self.namespace_id.clone(),
             trace_parent: traces::current_parent(),
         }
     }
@@ -144,6 +150,7 @@ impl EncodedOp {
             format: Format::from_number(request.format).unwrap_or_default().max(format),
             work: Work::from_number(request.work),
             caller: request.caller,
+            namespace_id: request.namespace_id,
         }
     }
 }
@@ -154,13 +161,19 @@ pub(crate) struct Proposer {
     limits: Option<op::Limits>,
     pub(crate) hooks: Arc<dyn LeaderHooks>,
     reservations: Arc<dyn Reservations>,
+    sealed: SealedNamespaces,
     pub(crate) calls: Calls,
 }
 
 impl Proposer {
-    pub(crate) fn new(limits: &Limits, hooks: Arc<dyn LeaderHooks>, reservations: Arc<dyn Reservations>) -> Self {
-        let limits = (*limits != Limits::default()).then(|| limits.to_proposal());
-        Self { limits, hooks, reservations, calls: Calls::default() }
+    pub(crate) fn new(
+        directory: Arc<Directory>,
+        hooks: Arc<dyn LeaderHooks>,
+        reservations: Arc<dyn Reservations>,
+    ) -> Self {
+        let limits = directory.live.file.core_limits();
+        let limits = (limits != Limits::default()).then(|| limits.to_proposal());
+        Self { limits, hooks, reservations, sealed: SealedNamespaces::new(directory), calls: Calls::default() }
     }
 
     /// Adds the proposal's time and seed to the op, and proposes it to the local Raft group. Fails if this node is not
@@ -171,6 +184,9 @@ impl Proposer {
         call: &EncodedOp,
         term: Option<u64>,
     ) -> Result<Committed, ProposeError> {
+        if let Some(refused) = self.sealed.refusal(call.shard, &call.namespace_id) {
+            return Ok(refused);
+        }
         self.calls.count(call.shard, call.caller);
         let mut seed = [0; 16];
         rand::rng().fill_bytes(&mut seed);
@@ -203,13 +219,13 @@ impl Proposer {
         };
         applied.answer.reserved.retain(|started| call.forwarded_polls.iter().any(|poll| poll.id == started.id));
         let queries = self.after(call, &applied.answer);
-        Ok(Committed {
+        Ok(self.sealed.refusal(call.shard, &call.namespace_id).unwrap_or_else(|| Committed {
             shard: call.shard,
             index: applied.index,
             time: group.earliest_time(),
             answer: applied.answer,
             queries,
-        })
+        }))
     }
 
     fn reserve(&self, group: &Group, call: &EncodedOp) -> Vec<op::Reservation> {

@@ -33,6 +33,7 @@ pub(crate) mod reservations;
 mod retries;
 pub(crate) mod router;
 pub(crate) mod row_versions;
+mod sealed_namespaces;
 mod searches;
 pub mod sessions;
 pub(crate) mod slots;

@@ -90,7 +90,7 @@ impl Router {
             searches: Searches::default(),
             background_searches: Searches::in_background(),
             polls: PollForwarder::new(options.reservations.clone(), options.groups.config().round_trip),
-            proposer: Proposer::new(&options.directory.live.file.core_limits(), options.hooks, options.reservations),
+            proposer: Proposer::new(options.directory.clone(), options.hooks, options.reservations),
             proposal_client: ProposalClient::default(),
             barriers: Barriers::new(options.tasks.clone()),
             directory: options.directory,
@@ -113,21 +113,33 @@ impl Router {
         op: impl Borrow<op::Op>,
         deadline: Instant,
     ) -> BoxFuture<'r, Result<Committed, RouteError>> {
-        self.propose_with_query_results(target, op.borrow(), QueryResults::new(), deadline)
+        self.propose_in(target, op.borrow(), "", QueryResults::new(), deadline)
     }
 
-    /// Commits an op and passes query results along to the leader. Only `CompleteWorkflowTask` ops have query results.
-    pub fn propose_with_query_results<'r>(
+    /// Commits the op of a client or a worker, unless an export has sealed its namespace. Query results go along to the leader; only
+    /// `CompleteWorkflowTask` ops have any.
+    pub fn propose_for_client<'r>(
+        &'r self,
+        (namespace_id, workflow_id): (&str, &str),
+        op: &op::Op,
+        query_results: QueryResults,
+        deadline: Instant,
+    ) -> BoxFuture<'r, Result<Committed, RouteError>> {
+        self.propose_in(Target::Workflow { namespace_id, workflow_id }, op, namespace_id, query_results, deadline)
+    }
+
+    fn propose_in<'r>(
         &'r self,
         target: Target<'_>,
         op: &op::Op,
+        namespace_id: &str,
         query_results: QueryResults,
         deadline: Instant,
     ) -> BoxFuture<'r, Result<Committed, RouteError>> {
         let caller = if matches!(op.kind, Some(op::op::Kind::Deliver(_))) { 0 } else { self.directory.this_node() };
         let call = self.check_ready(target).map(|()| {
             let call = EncodedOp::new(self.directory.shard_of(target), op, query_results, self.directory.format());
-            EncodedOp { caller, slot: target.slot(), ..call }
+            EncodedOp { caller, slot: target.slot(), namespace_id: namespace_id.into(), ..call }
         });
         if let Some(refused) = call.as_ref().ok().and_then(|call| self.refusal(op, call)) {
             return Box::pin(std::future::ready(refused));
@@ -289,7 +301,7 @@ impl Router {
         let (reserved, polls) = self.polls.reserve(&group, call).await;
         let _forwarding = group.forward(call.op_id.clone());
         let mut attempt = reserved.wait_for(self.send(leader, call.shard, || call.to_peer(term, polls.clone()))).await;
-        if let Attempt::Done(committed) = &attempt {
+        if let Attempt::Done(committed @ Committed { index: 1.., .. }) = &attempt {
             group.note_committed(term, leader, committed.index, call.slot);
         }
         reserved.settle(group, &mut attempt);

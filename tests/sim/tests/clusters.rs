@@ -183,6 +183,11 @@ fn the_seal_of_an_export_outlasts_a_recovery_and_a_restore() {
 }
 
 #[test]
+fn a_node_that_has_missed_the_seal_of_an_export_acknowledges_nothing() {
+    passes(&["1000667"], "faults");
+}
+
+#[test]
 fn a_second_recovery_does_not_run_beside_the_first() {
     for seed in (1_000_827..=1_000_857).step_by(10).chain([1_000_937, 1_000_957, 1_000_967]) {
         passes(&[&seed.to_string()], "faults");

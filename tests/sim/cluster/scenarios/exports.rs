@@ -1,4 +1,4 @@
-//! The seal of an export outlasts a disaster that follows at once.
+//! The seal of an export holds at nodes that have missed it, and outlasts a disaster that follows at once.
 
 use everstep_backup::RestoreOptions;
 use proto::everstep::migration::v1::{op, Op, Seal};
@@ -21,10 +21,7 @@ async fn lacking() -> Result<Vec<String>, String> {
     answer.map(|answer| answer.lacking).map_err(|error| error.to_string())
 }
 
-/// Seals the namespace during faults that keep the seal from `missing`, and cuts the power as soon as it has arrived there.
-async fn seal_and_power_off(faults: Vec<Fault>, missing: &str) {
-    faults::inject(faults).await;
-    seconds(5).await;
+async fn seal_without(missing: &str) {
     let op = Some(Op { kind: Some(op::Kind::Seal(Seal { successor: 1, cut: false })), ..Default::default() });
     let seal = ChangeMigrationRequest { namespace: NAMESPACE.into(), op, ..Default::default() };
     within(30, MigrationServiceClient::new(channel(2, API_PORT)).change_migration(seal))
@@ -32,6 +29,13 @@ async fn seal_and_power_off(faults: Vec<Fault>, missing: &str) {
         .expect("a majority works");
     let named = lacking().await.expect("a majority works");
     require(named == [missing], "safety", || format!("{missing} lacks the seal, but the answer names {named:?}"));
+}
+
+/// Seals the namespace during faults that keep the seal from `missing`, and cuts the power as soon as it has arrived there.
+async fn seal_and_power_off(faults: Vec<Fault>, missing: &str) {
+    faults::inject(faults).await;
+    seconds(5).await;
+    seal_without(missing).await;
     faults::heal();
     eventually(30, "progress", async || {
         let named = lacking().await?;
@@ -48,6 +52,25 @@ async fn require_sealed(node: u64) {
         other => Ok(other),
     });
     require(refusal.await.is_err(), "safety", || "an exported namespace accepts writes again".into());
+}
+
+/// Clients call a paused node, which admits their calls before it learns of the seal.
+pub async fn seal_holds_at_a_node_that_wakes() {
+    bring_up(&Site::new(1..=3, None)).await;
+    let late = client(3);
+    load::start_order(late.clone(), "early", "nobody").await.expect("the cluster works");
+    faults::inject([Fault::Paused(3)]).await;
+    seconds(5).await;
+    seal_without("node 3").await;
+    let ids = Vec::from_iter((0..20).map(|number| format!("late-{number}")));
+    let starts = futures::future::join_all(ids.iter().map(|id| load::start_order(late.clone(), id, "nobody")));
+    let wake = async {
+        seconds(1).await;
+        faults::heal();
+    };
+    let acknowledged = tokio::join!(starts, wake).0.into_iter().flatten().count();
+    require(acknowledged == 0, "safety", || format!("a sealed namespace has acknowledged {acknowledged} starts"));
+    require_sealed(3).await;
 }
 
 pub async fn seal_outlasts_a_recovery() {

@@ -189,6 +189,7 @@ async fn of_recoveries(seed: u64) {
         847 | 857 => rival_recoveries::recovered_apart(2, seed % 1000 == 857).await,
         607 | 617 => missed_sweeps::survivor_has_missed_an_import(seed % 1000 == 617).await,
         627 => missed_sweeps::survivor_has_half_of_a_deletion().await,
+        667 => exports::seal_holds_at_a_node_that_wakes().await,
         637 => exports::seal_outlasts_a_recovery().await,
         647 | 657 => exports::seal_outlasts_a_restore(seed % 1000 == 657).await,
         707 => missed_sweeps::survivor_has_missed_a_sweep().await,
