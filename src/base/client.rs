@@ -20,6 +20,9 @@ pub const MIGRATION_CLIENT: &str = "everstep-migration";
 pub const CLUSTER_HEADER: &str = "everstep-cluster";
 pub const OTHER_CLUSTER: &str =
     "the cluster has been restored, recovered or replaced since this command began; run the command again";
+/// The header in which a cluster tells such a command its time, and the command says until when a change may arrive. Both are in
+/// nanoseconds since the epoch, by the cluster's clock.
+pub const TIME_HEADER: &str = "everstep-time";
 
 /// Flags for connections with TLS.
 #[derive(clap::Args, Clone, Debug, Default)]

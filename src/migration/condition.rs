@@ -1,7 +1,7 @@
 //! Keeps a command that has stalled, or that repeats a request, from changing a server after another command has taken over.
 //!
-//! Temporal cannot compare and set. So each attempt to change something directly follows a check of its conditions, and a command that
-//! takes over lets [`GRACE`] pass before it relies on the server to stay as it leaves it.
+//! Temporal cannot compare and set. So each attempt to change something directly follows a check of its conditions, and has a short
+//! deadline, which a command that takes over from an interrupted one waits out (`turn`).
 
 use std::future::Future;
 use std::sync::Arc;
@@ -19,8 +19,10 @@ use crate::server::Server;
 const REUSE: Duration = Duration::from_secs(1);
 /// How long after its beginning a check permits a request.
 const VALIDITY: Duration = Duration::from_secs(3);
-/// How long after the end of a condition a request that it has permitted may arrive.
-pub const GRACE: Duration = Duration::from_secs(4);
+/// The deadline of a change. An Everstep cluster enforces it by its own clock, however long the request was under way.
+pub const LIFETIME: Duration = Duration::from_secs(8);
+/// How long after the end of a condition a request that it has permitted may take effect.
+pub const EXPIRY: Duration = VALIDITY.saturating_add(LIFETIME).saturating_add(Duration::from_secs(1));
 
 #[derive(Clone)]
 pub struct Condition {
@@ -39,12 +41,14 @@ impl Condition {
         Self { holds: Arc::new(move || holds(server.clone()).boxed()), last: Arc::default() }
     }
 
-    /// Fails for good if a condition has ended, and with a status that is retried if a check is too old already.
-    pub async fn require_all(all: &[Self]) -> Result<(), Status> {
+    /// Fails for good if a condition has ended, and with a status that is retried if a check is too old already. Returns a time at
+    /// which all checks were valid.
+    pub async fn require_all(all: &[Self]) -> Result<i64, Status> {
         let checks = try_join_all(all.iter().map(Self::check)).await?;
         let validity = VALIDITY + checks.iter().map(|check| check.usual).max().unwrap_or_default();
+        let now = crate::now();
         match checks.iter().all(|check| check.began.elapsed() <= validity) {
-            true => Ok(()),
+            true => Ok(now),
             false => Err(Status::unavailable("not sent, because the check for other commands has taken too long")),
         }
     }

@@ -8,6 +8,7 @@ use anyhow::bail;
 use tokio::time::{sleep, Instant};
 
 use crate::server::Server;
+use crate::to_everstep::SEALING_TIME;
 use crate::Concessions;
 
 /// How long a node or a backup may take to catch up, as after a restart.
@@ -58,4 +59,15 @@ pub async fn require_for_seal(source: &Server, concessions: Concessions) -> anyh
         "{obstacle}, so a recovery or restore could lose the seal, and serve the namespace beside the target. Run `finish` \
          again after that, or add --allow-partial-seal"
     )
+}
+
+/// Waits until a seal is in force: the leaders know of it, and the polls that were admitted before it have ended.
+pub async fn await_seal(source: &Server, concessions: Concessions) -> anyhow::Result<()> {
+    match concessions.allow_partial_seal {
+        // This waits for the nodes that work.
+        true => source.lacking().await.map(drop)?,
+        false => require_for_seal(source, concessions).await?,
+    }
+    sleep(SEALING_TIME).await;
+    Ok(())
 }

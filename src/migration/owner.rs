@@ -56,7 +56,7 @@ pub async fn data(server: &Server, key: &str) -> anyhow::Result<Option<String>> 
     Ok(all_data(server).await?.remove(key))
 }
 
-async fn all_data(server: &Server) -> anyhow::Result<BTreeMap<String, String>> {
+pub async fn all_data(server: &Server) -> anyhow::Result<BTreeMap<String, String>> {
     Ok(server.describe_namespace().await?.and_then(|described| described.namespace_info).unwrap_or_default().data)
 }
 
@@ -96,10 +96,8 @@ pub async fn require_no_other(migration: &Migration, own: Option<i64>) -> anyhow
     Ok(())
 }
 
-/// Closes the namespace of an Everstep cluster to workers and clients. Returns the cut's time, if there is one. A cut needs a seal
-/// that no `undo` has lifted.
+/// Closes the namespace of an Everstep cluster to workers and clients. Returns the cut's time, if there is one.
 pub async fn seal(source: &Server, successor: i64, cut: bool) -> anyhow::Result<i64> {
-    let source = if cut { &while_successor(source, [Some(successor)]) } else { source };
     let sealed = source.change_migration(Kind::Seal(Seal { cut, successor })).await?;
     Ok(sealed.migration.map_or(0, |migration| migration.cut_time))
 }
@@ -201,7 +199,7 @@ pub async fn reopen_by_force(source: &Server) -> anyhow::Result<()> {
 /// Takes back what `finish` has done to the source's task queues and schedules.
 async fn resume(source: &Server) -> anyhow::Result<()> {
     let open = while_successor(source, [None]);
-    if !source.is_everstep() && mark(source).await?.is_none() {
+    if !source.is_everstep() && !all_data(source).await?.keys().any(|key| key.starts_with(KEY_PREFIX)) {
         // No `finish` has written to this namespace's data, or may.
         return schedules::resume_all(&open, schedules::ids(source).await?).await;
     }
@@ -210,5 +208,7 @@ async fn resume(source: &Server) -> anyhow::Result<()> {
         turn.begin().await;
     }
     let reopened = fence::reopen(&turn.server).await;
-    schedules::resume_all(&turn.server, ids?).await.and(reopened)
+    schedules::resume_all(&turn.server, ids?).await.and(reopened)?;
+    turn.end().await;
+    Ok(())
 }

@@ -3,13 +3,13 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::{anyhow, Context};
-use everstep_base::client::{ApiChannel, ApiConnector, CLUSTER_HEADER, MIGRATION_CLIENT, OTHER_CLUSTER};
+use everstep_base::client::{ApiChannel, ApiConnector, CLUSTER_HEADER, MIGRATION_CLIENT, OTHER_CLUSTER, TIME_HEADER};
 use everstep_base::rate_limit::Pacer;
 use parking_lot::Mutex;
 use prost::Name;
@@ -28,7 +28,7 @@ use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::Endpoint;
 use tonic::{Code, Request, Status};
 
-use crate::condition::Condition;
+use crate::condition::{Condition, LIFETIME};
 use crate::version::Version;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -53,6 +53,8 @@ const READS_OF_ITEMS: &[&str] = &[
 ];
 /// How the names of the RPCs begin that change nothing.
 const READ_PREFIXES: &[&str] = &["Count", "Describe", "Get", "List", "Query"];
+/// Those of the changes that would do harm if they came late. An Everstep target refuses a late `Import` by itself.
+const URGENT_PREFIXES: &[&str] = &["ChangeMigration", "Patch", "Update"];
 pub const LIST_PAGE: i32 = 1000;
 
 /// The request of a unary RPC, whose name is the request's without `Request`.
@@ -199,6 +201,10 @@ pub struct Server {
     cluster: Arc<OnceLock<AsciiMetadataValue>>,
     /// Checked before each attempt to change something.
     conditions: Vec<Condition>,
+    /// Number of such attempts whose outcome is unknown.
+    unanswered: Arc<AtomicUsize>,
+    /// The least by which the clock of an Everstep cluster is ahead of this machine's, or `i64::MIN` if it has not told.
+    clock_lead: Arc<AtomicI64>,
     is_everstep: bool,
     pub version: Version,
     /// False for Temporal's standard visibility, which cannot count, and knows hardly any queries.
@@ -239,6 +245,8 @@ impl Server {
             has_answered: Arc::default(),
             cluster: Arc::default(),
             conditions: Vec::new(),
+            unanswered: Arc::default(),
+            clock_lead: Arc::new(AtomicI64::new(i64::MIN)),
             is_everstep: false,
             version: Version::default(),
             has_queries: true,
@@ -266,12 +274,56 @@ impl Server {
         Self { pacer: Arc::new(Pacer::unlimited()), ..self.clone() }
     }
 
+    /// Returns whether a change with a condition may still be under way.
+    pub(crate) fn has_unanswered(&self) -> bool {
+        self.unanswered.load(Relaxed) > 0
+    }
+
     /// Sends a request once.
-    pub async fn call_once<R: Rpc>(&self, message: R, limit: Duration) -> Result<R::Response, Failed> {
+    pub async fn call_once<R: Rpc>(&self, message: R, mut limit: Duration) -> Result<R::Response, Failed> {
         self.pacer.take(1.0).await;
         let method = everstep_base::audit::method_of::<R>();
+        let is_one_of = |prefixes: &[&str]| prefixes.iter().any(|prefix| method.starts_with(prefix));
+        let is_urgent = !self.conditions.is_empty() && is_one_of(URGENT_PREFIXES);
+        let path = format!("/{}/{method}", R::SERVICE).try_into().expect("names of services and methods are ASCII");
+        let mut grpc = tonic::client::Grpc::new(self.channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX);
+        let no_answer = || Status::deadline_exceeded("no answer");
+        let sent = async {
+            let ready = timeout(limit, grpc.ready()).await.map_err(|_| no_answer())?;
+            ready.map_err(|error| Status::unavailable(error.to_string()))?;
+            let checked = Condition::require_all(if is_one_of(READ_PREFIXES) { &[] } else { &self.conditions }).await?;
+            let (mut request, lead) = (self.request(message), self.clock_lead.load(Relaxed));
+            if is_urgent {
+                limit = LIFETIME;
+                self.unanswered.fetch_add(1, Relaxed);
+                if lead != i64::MIN {
+                    let until = checked.saturating_add(lead).saturating_add(LIFETIME.as_nanos() as i64);
+                    request.metadata_mut().insert(TIME_HEADER, until.into());
+                }
+            }
+            request.set_timeout(limit);
+            let answer = timeout(limit, grpc.unary(request, path, proto::codec::Codec::<R, R::Response>::default()));
+            let answer = answer.await.unwrap_or_else(|_| Err(no_answer()));
+            let may_follow = [Code::Unavailable, Code::DeadlineExceeded, Code::Cancelled, Code::Unknown];
+            if is_urgent && !answer.as_ref().is_err_and(|status| may_follow.contains(&status.code())) {
+                self.unanswered.fetch_sub(1, Relaxed);
+            }
+            answer
+        };
+        let response = sent.await.map_err(|status| Failed { address: self.address.clone(), method, status })?;
+        if let Some(cluster) = response.metadata().get(CLUSTER_HEADER) {
+            self.cluster.get_or_init(|| cluster.clone());
+        }
+        if let Some(time) =
+            response.metadata().get(TIME_HEADER).and_then(|time| time.to_str().ok()?.parse::<i64>().ok())
+        {
+            self.clock_lead.fetch_max(time.saturating_sub(crate::now()), Relaxed);
+        }
+        Ok(response.into_inner())
+    }
+
+    fn request<R>(&self, message: R) -> Request<R> {
         let mut request = Request::new(message);
-        request.set_timeout(limit);
         request.metadata_mut().insert("client-name", AsciiMetadataValue::from_static(MIGRATION_CLIENT));
         // Temporal Cloud routes requests with an API key by this header.
         if let Ok(namespace) = self.namespace.parse() {
@@ -280,21 +332,7 @@ impl Server {
         if let Some(cluster) = self.cluster.get() {
             request.metadata_mut().insert(CLUSTER_HEADER, cluster.clone());
         }
-        let path = format!("/{}/{method}", R::SERVICE).try_into().expect("names of services and methods are ASCII");
-        let mut grpc = tonic::client::Grpc::new(self.channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX);
-        let sent = async {
-            grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
-            if !READ_PREFIXES.iter().any(|prefix| method.starts_with(prefix)) {
-                Condition::require_all(&self.conditions).await?;
-            }
-            grpc.unary(request, path, proto::codec::Codec::<R, R::Response>::default()).await
-        };
-        let answer = timeout(limit, sent).await.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")));
-        let response = answer.map_err(|status| Failed { address: self.address.clone(), method, status })?;
-        if let Some(cluster) = response.metadata().get(CLUSTER_HEADER) {
-            self.cluster.get_or_init(|| cluster.clone());
-        }
-        Ok(response.into_inner())
+        request
     }
 
     /// Sends a request until it is answered or refused, or until the server has been away for too long.

@@ -1,44 +1,86 @@
-//! Lets one command at a time resume a server's schedules and task queues. One that went on with what it had read before a stall
-//! would take times again, or revert a user's change. The namespace's data has a random number of the latest such command.
+//! Lets one command at a time close or reopen a server. One that went on with what it had read before a stall would take a schedule's
+//! times again, or revert a user's change. The namespace's data has a random number of the latest such command.
+
+use std::sync::LazyLock;
+use std::time::Duration;
 
 use tokio::time::{sleep_until, Instant};
 
-use crate::condition::{Condition, GRACE};
+use crate::condition::{Condition, EXPIRY};
 use crate::owner;
 use crate::server::Server;
 
-const KEY: &str = "everstep-resumed-by";
+const KEY: &str = "everstep-command";
+/// Has the same number once none of that command's changes is under way.
+const ENDED_KEY: &str = "everstep-command-ended";
+/// How long a command that has taken its turn at the same moment needs to notice this one's.
+const TIE_TIME: Duration = Duration::from_secs(2);
+
+static OWN: LazyLock<String> = LazyLock::new(|| rand::random::<u64>().to_string());
 
 pub struct Turn {
     /// Accepts changes until another command takes its turn.
     pub server: Server,
+    /// An earlier change may still arrive.
+    follows_interruption: bool,
+    /// The number that the data must keep.
+    expected: Option<String>,
     begins: Instant,
 }
 
 impl Turn {
+    /// Where the namespace's data cannot be changed, as while it is sealed, the turn only ends with the next one.
     pub async fn take(server: &Server) -> anyhow::Result<Self> {
-        let own = rand::random::<u64>().to_string();
-        let server = match owner::put_data(server, KEY, own.clone()).await {
-            Err(failed) if failed.is_not_offered() => server.clone(),
-            put => put.map(|()| server.only_while(has(server, Some(own))))?,
+        let mut data = owner::all_data(server).await?;
+        let earlier = data.remove(KEY);
+        let is_own = earlier.as_ref() == Some(&OWN);
+        let is_sealed = server.is_everstep() && owner::successor(server).await?.is_some();
+        let follows_interruption = server.has_unanswered() || is_sealed || !is_own && earlier != data.remove(ENDED_KEY);
+        let expected = match is_sealed {
+            true => earlier,
+            false => match owner::put_data(server, KEY, OWN.clone()).await {
+                Err(failed) if failed.is_not_offered() => earlier,
+                put => put.map(|()| Some(OWN.clone()))?,
+            },
         };
-        Ok(Self { server, begins: Instant::now() + GRACE })
+        let wait = if follows_interruption {
+            EXPIRY
+        } else if is_own {
+            Duration::ZERO
+        } else {
+            TIE_TIME
+        };
+        let kept = expected.clone();
+        let lasts = Condition::new(server, move |server| {
+            let kept = kept.clone();
+            async move { Ok(owner::data(&server, KEY).await? == kept) }
+        });
+        Ok(Self { server: server.only_while(lasts), follows_interruption, expected, begins: Instant::now() + wait })
     }
 
-    /// Waits until the requests of earlier commands have arrived.
+    /// Waits until the changes of earlier commands have arrived or expired.
     pub async fn begin(&self) {
+        self.await_interrupted().await;
         sleep_until(self.begins).await;
     }
-}
 
-/// Returns the server for changes that must cease when a command takes its turn.
-pub async fn until_next(server: &Server) -> anyhow::Result<Server> {
-    Ok(server.only_while(has(server, owner::data(server, KEY).await?)))
-}
+    /// Like [`Self::begin`], for a caller that need not mind a command of the same moment.
+    pub async fn await_interrupted(&self) {
+        if self.follows_interruption && Instant::now() < self.begins {
+            eprintln!("waiting until the requests of an earlier command to {} have expired", self.server);
+            sleep_until(self.begins).await;
+        }
+    }
 
-fn has(server: &Server, expected: Option<String>) -> Condition {
-    Condition::new(server, move |server| {
-        let expected = expected.clone();
-        async move { Ok(owner::data(&server, KEY).await? == expected) }
-    })
+    pub async fn lasts(&self) -> anyhow::Result<bool> {
+        Ok(owner::data(&self.server, KEY).await? == self.expected)
+    }
+
+    /// Spares the next command its wait, if that is safe and possible.
+    pub async fn end(&self) {
+        let is_settled = !self.follows_interruption || Instant::now() >= self.begins;
+        if is_settled && !self.server.has_unanswered() && self.expected.as_ref() == Some(&OWN) {
+            owner::put_data(&self.server, ENDED_KEY, OWN.clone()).await.ok();
+        }
+    }
 }

@@ -4,20 +4,21 @@ import asyncio
 import contextlib
 import json
 import threading
+import time
 
 import grpc
 import pytest
 from older import Relay
 from servers import PATIENCE, Commands, Everstep, Temporal, eventually
-from temporalio.api.workflowservice.v1 import PatchScheduleRequest
+from temporalio.api.workflowservice.v1 import PatchScheduleRequest, UpdateNamespaceRequest
 
 
 class Held(Relay):
     """Stalls at a method until it is released: holds its requests back, holds its answers back, or refuses it."""
 
-    def __init__(self, temporal, method, stall="request"):
+    def __init__(self, temporal, method, stall="request", containing=b""):
         super().__init__(temporal)
-        self.method, self.stall = method, stall
+        self.method, self.stall, self.containing = method, stall, containing
         self.has_arrived, self.is_released = threading.Event(), threading.Event()
 
     def __exit__(self, *error):
@@ -25,7 +26,7 @@ class Held(Relay):
         super().__exit__(*error)
 
     def relay(self, path, request, call):
-        if not path.endswith(self.method) or self.is_released.is_set():
+        if not path.endswith(self.method) or self.containing not in request or self.is_released.is_set():
             return super().relay(path, request, call)
         answer = super().relay(path, request, call) if self.stall == "answer" else None
         self.has_arrived.set()
@@ -60,8 +61,8 @@ async def copy_again(commands, direction="import"):
 
 def test_an_undo_wins_every_race_with_finish(tmp_path):
     async def overtake(slow, fast):
-        """Returns the errors of a step that stalls at its first change of Temporal, and those of the other step."""
-        with Held(temporal, "UpdateNamespace") as relay:
+        """Returns the errors of a step that stalls as it changes Temporal's successor, and those of the other step."""
+        with Held(temporal, "UpdateNamespace", containing=b"everstep-successor") as relay:
             process = await Commands(target, relay, "n").start(*slow)
             assert await asyncio.to_thread(relay.has_arrived.wait, PATIENCE)
             other = await direct.start(*fast)
@@ -166,6 +167,31 @@ def test_a_sealed_source_refuses_a_late_request_to_resume_a_schedule(tmp_path):
                 PatchScheduleRequest(namespace="n", schedule_id="s", patch={"unpause": "late"}).SerializeToString(),
                 metadata=[("client-name", "everstep-migration")],
             )
+
+
+def test_a_source_refuses_changes_that_come_too_late(tmp_path):
+    def change(**headers):
+        request = UpdateNamespaceRequest(namespace="n", update_info={"description": "late"}).SerializeToString()
+        call = channel.unary_unary("/temporal.api.workflowservice.v1.WorkflowService/UpdateNamespace")
+        call(request, metadata=[(f"everstep-{name}", str(value)) for name, value in headers.items()])
+
+    with Everstep(tmp_path / "source", "--namespace", "n") as source, grpc.insecure_channel(source.address) as channel:
+        change(time=time.time_ns() + 10**12)
+        with pytest.raises(grpc.RpcError, match="under way for too long"):
+            change(time=time.time_ns())
+
+
+def test_a_late_cut_does_not_hide_that_the_source_has_served(tmp_path):
+    async def overtake():
+        with Held(source, "ChangeMigration", containing=b"\x08\x01\x10") as relay:
+            stalled = await Commands(target, relay, "n").start("import finish")
+            assert await asyncio.to_thread(relay.has_arrived.wait, PATIENCE)
+            await Commands(target, source, "n").run("import undo", "--force", "--yes")
+            relay.is_released.set()
+            assert b"has been reopened" in (await stalled.communicate())[1]
+
+    with Everstep(tmp_path / "source", "--namespace", "n") as source, Everstep(tmp_path / "target") as target:
+        asyncio.run(overtake())
 
 
 def test_an_export_does_not_end_after_its_source_was_reopened_by_force(tmp_path):

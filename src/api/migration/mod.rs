@@ -178,6 +178,12 @@ async fn change(frontend: &Frontend, call: Call<ChangeMigrationRequest>) -> Resu
             begin.archive_root = archive::prepare(frontend, None, &kept, call.until(CALL_TIMEOUT)).await?;
             NamespaceMetadata::default()
         }
+        // The source may have served since the last pass.
+        (Some(Kind::Seal(seal)), Some(row)) if seal.cut && row.migration.is_none() => {
+            return Err(
+                Reject::failed_precondition("the namespace has been reopened, so it cannot be handed over").into()
+            );
+        }
         (_, found) => namespace_metadata(&found.ok_or_else(|| Reject::namespace_not_found(name))?),
     });
     let done = frontend.propose_to_system(OpKind::Migration(op), call.until(CALL_TIMEOUT)).await?;

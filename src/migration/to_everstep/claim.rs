@@ -11,9 +11,10 @@ use statemachine::state::Namespace;
 use statemachine::system::namespace::is_deleted;
 
 use super::unfinished;
-use crate::condition::{Condition, GRACE};
+use crate::condition::Condition;
 use crate::server::Server;
-use crate::{owner, turn, Migration};
+use crate::turn::Turn;
+use crate::{owner, Migration};
 
 /// A new import has this claim.
 const COPY_CLAIM: u64 = 0;
@@ -34,24 +35,20 @@ impl Claim {
     }
 
     async fn take(migration: &Migration, import: &Namespace, id: u64) -> anyhow::Result<Self> {
-        let (epoch, earlier) = (import.import_epoch, claim_of(import).unwrap_or_default());
-        if id != earlier {
+        let epoch = import.import_epoch;
+        if claim_of(import) != Some(id) {
             migration.target.change_import(epoch, Kind::Claim(ops::Claim { claim: id, only_from: 0 })).await?;
-        }
-        if earlier != COPY_CLAIM && migration.source.is_everstep() {
-            // The earlier command may still lift the seal.
-            tokio::time::sleep(GRACE).await;
         }
         Ok(Self { id, epoch })
     }
 
-    /// Returns the migration for changes that must cease when another command claims the import, or reopens the source.
-    pub async fn guard(&self, migration: &Migration) -> anyhow::Result<Arc<Migration>> {
+    /// Returns the migration for changes that must cease when another command claims the import.
+    pub fn guard(&self, migration: &Migration) -> Arc<Migration> {
         let (Self { id, epoch }, Migration { source, target, .. }) = (*self, migration);
         let stands = Condition::new(target, move |target| async move {
             Ok(namespace(&target).await?.is_some_and(|row| row.import_epoch == epoch && claim_of(&row) == Some(id)))
         });
-        Ok(migration.through(turn::until_next(source).await?.only_while(stands.clone()), target.only_while(stands)))
+        migration.through(source.only_while(stands.clone()), target.only_while(stands))
     }
 
     /// Reopens the source, unless another `finish` has taken over. Returns the successor if the source stays closed.
@@ -62,12 +59,11 @@ impl Claim {
     }
 
     /// Takes back what a `finish` that has failed has done to the source, unless another one has taken over.
-    pub async fn give_up(&self, migration: &Migration) -> anyhow::Result<()> {
+    pub async fn give_up(&self, migration: &Migration, turn: &Turn) -> anyhow::Result<()> {
         ensure!(is_alone(&migration.target, self.id).await?, "another `finish` has taken over");
-        self.reopen(migration).await?;
-        // This spares the next command its wait, and fails if there is one already.
-        let release = ops::Claim { claim: COPY_CLAIM, only_from: self.id };
-        migration.target.change_import(self.epoch, Kind::Claim(release)).await.ok();
+        if turn.lasts().await? || owner::successor(&migration.source).await? == Some(self.epoch) {
+            self.reopen(migration).await?;
+        }
         Ok(())
     }
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{bail, ensure, Context};
-use futures::{FutureExt, Stream, StreamExt, TryStreamExt};
+use futures::{Stream, StreamExt, TryStreamExt};
 use proto::everstep::migration::v1::op::Kind;
 use proto::everstep::migration::v1::{CopiedRun, FinishImport};
 use proto::temporal::api::common::v1::WorkflowExecution;
@@ -25,7 +25,6 @@ use super::{
     begin, copier, namespace, record, require_movable, require_no_hand_over, rewind, standalone, standing, with_copies,
     Standing,
 };
-use crate::condition::GRACE;
 use crate::lists::Pages;
 use crate::progress::Progress;
 use crate::references::References;
@@ -33,6 +32,7 @@ use crate::report::{Problem, Report};
 use crate::schedules::given_up;
 use crate::server::Server;
 use crate::settings::{self, Names};
+use crate::turn::Turn;
 use crate::workers::{Queues, Watch};
 use crate::{durable, endpoints, messages, now, owner, runs, Concessions, Migration};
 
@@ -123,34 +123,52 @@ async fn hand_over(
     let lost_at = target.migration().await?.lost_at;
     let claim = Claim::for_finish(migration, &begin(migration).await?).await?;
     let epoch = claim.epoch;
-    // Nothing can use a sealed source, but requests that were under way may end after `began`.
-    let quiet_since = if migration.source.is_everstep() { now() + SEALING_TIME.as_nanos() as i64 } else { began };
-    let copier = copier(&claim.guard(migration).await?, Some(&claim), Some(quiet_since)).await?;
+    let claimed = claim.guard(migration);
+    let turn = Turn::take(&claimed.source).await?;
+    turn.await_interrupted().await;
     let prepared = async {
-        let may_finish = prepare(&copier, concessions, report).await?;
+        // Nothing can use a sealed source, but requests that were under way may end after `began`.
+        let quiet_since = if migration.source.is_everstep() { now() + SEALING_TIME.as_nanos() as i64 } else { began };
+        let guarded = migration.through(turn.server.clone(), claimed.target.clone());
+        let copier = copier(&guarded, Some(&claim), Some(quiet_since)).await?;
+        let may_finish = prepare(&copier, &turn, concessions, report).await?;
+        ensure!(turn.lasts().await?, "another command has taken the migration over");
         let is_whole = target.migration().await?.lost_at == lost_at;
         ensure!(is_whole, "{target} has had a recovery or a resync meanwhile, and may lack copies: run `finish` again");
         Ok(may_finish)
     };
     let prepared = prepared.await;
     if !matches!(prepared, Ok(true)) {
-        if let Err(error) = claim.give_up(migration).await {
-            eprintln!(
-                "The source may still be sealed, or have paused schedules or closed task queues, until you run `finish` or `undo`: {error:#}"
-            );
-        }
+        give_up(migration, claim, &turn).await;
         return prepared.map(|_| None);
     }
     let finish = FinishImport { closed_since: began - MESSAGE_TIME, began, claim: claim.id };
-    target
-        .change_import(epoch, Kind::FinishImport(finish))
-        .await
-        .context("unless an `undo` has run meanwhile, the source stays closed until you run `finish` or `undo`")?;
-    Ok(Some(epoch))
+    match target.change_import(epoch, Kind::FinishImport(finish)).await {
+        Err(refused) if refused.is_failed_precondition() => {
+            give_up(migration, claim, &turn).await;
+            Err(refused.into())
+        }
+        finished => finished
+            .map(|_| Some(epoch))
+            .context("unless an `undo` has run meanwhile, the source stays closed until you run `finish` or `undo`"),
+    }
+}
+
+async fn give_up(migration: &Migration, claim: Claim, turn: &Turn) {
+    if let Err(error) = claim.give_up(migration, turn).await {
+        eprintln!(
+            "The source may still be sealed, or have paused schedules or closed task queues, until you run `finish` or `undo`: {error:#}"
+        );
+    }
 }
 
 /// Makes the copy complete. Returns false if something would stay behind that the operator has not given up.
-async fn prepare(copier: &Arc<Copier>, concessions: Concessions, report: &mut Report) -> anyhow::Result<bool> {
+async fn prepare(
+    copier: &Arc<Copier>,
+    turn: &Turn,
+    concessions: Concessions,
+    report: &mut Report,
+) -> anyhow::Result<bool> {
     let (migration, epoch) = (&copier.migration, copier.epoch.unwrap_or_default());
     let (source, target) = (&migration.source, &migration.target);
     let mut watch =
@@ -159,13 +177,13 @@ async fn prepare(copier: &Arc<Copier>, concessions: Concessions, report: &mut Re
     let quiet_until = Instant::now() + QUIET_TIME;
     if let Some(watch) = &mut watch {
         rewind::remove_lost(copier, copier.checked_until(), report).await?;
+        turn.begin().await;
         match owner::record_successor(migration, epoch).await {
             Err(failed) if failed.is_not_offered() => {
                 report.note(format!("nothing keeps another cluster from importing the namespace too: {failed}"))
             }
             recorded => is_marked = recorded.map(|()| true)?,
         }
-        let quiet_until = quiet_until.max(Instant::now() + GRACE);
         let mut queues = Queues::default();
         let copies = runs::listed(target, target.open_runs_query().await?);
         copies.map_ok(|run| queues.add(TaskQueueType::Workflow, &run.task_queue)).try_collect::<()>().await?;
@@ -228,7 +246,7 @@ async fn seal(copier: &Arc<Copier>, concessions: Concessions, report: &mut Repor
     let source = &copier.migration.source;
     owner::seal_for_cluster(&copier.migration, copier.epoch.unwrap_or_default()).await?;
     let rewound = rewind::remove_lost(copier, copier.checked_until(), report);
-    tokio::try_join!(rewound, durable::require_for_seal(source, concessions), sleep(SEALING_TIME).map(Ok))?;
+    tokio::try_join!(rewound, durable::await_seal(source, concessions))?;
     messages::require_delivered(source).await
 }
 

@@ -215,7 +215,7 @@ pub(super) async fn check(migration: &Arc<Migration>) -> anyhow::Result<Report> 
 pub(super) async fn copy(migration: &Arc<Migration>) -> anyhow::Result<Report> {
     require_movable(migration, standing(migration).await?).await?;
     let (began, claim) = (now(), Claim::for_copy(migration, &begin(migration).await?).await?);
-    let migration = &claim.guard(migration).await?;
+    let migration = &claim.guard(migration);
     let (copier, mut report) = (copier(migration, Some(&claim), None).await?, Report::default());
     settings::copy_search_attributes(migration, &Names::default(), &mut report).await?;
     rewind::remove_lost(&copier, copier.checked_until(), &mut report).await?;

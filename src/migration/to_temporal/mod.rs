@@ -34,7 +34,7 @@ use super::report::{Problem, Report};
 use super::schedules::{given_up, Pause};
 use super::settings::{self, refusal, Names};
 use super::to_everstep::SEALING_TIME;
-use super::turn::{self, Turn};
+use super::turn::Turn;
 use super::{
     durable, endpoints, messages, name_is_taken, now, owner, rfc3339, runs, schedules, standalone, Concessions,
     Migration, Server,
@@ -260,9 +260,7 @@ pub(super) async fn finish(migration: &Arc<Migration>, concessions: Concessions)
     let cut = match created.cut {
         Some(cut) => cut,
         None => {
-            let guarded = migration
-                .through(turn::until_next(&migration.source).await?, created.until(&migration.target, CUT_KEY));
-            let prepared = prepare(&guarded, &created, concessions, &mut report).await;
+            let prepared = prepare(migration, &created, concessions, &mut report).await;
             if !matches!(prepared, Ok(Some(_))) {
                 owner::reopen(&migration.source, &migration.target, created.successor()).await?;
             }
@@ -320,11 +318,14 @@ pub(super) async fn finish(migration: &Arc<Migration>, concessions: Concessions)
     endpoints::copy(migration, &mut report).await?;
     export_schedules(migration, &turn, &mut report).await?;
     report.count("seconds", started.elapsed().as_secs_f64().ceil() as i64);
+    turn.end().await;
     if report.problem_count > 0 && !concessions.leave_refused {
         let advice = "What is named above has not arrived. Before you start workers, run `finish` again, or give it up with --leave-refused.";
         return Ok(report.conclude("", advice));
     }
     record(migration, FINISHED_KEY, now()).await?;
+    let is_cut = owner::is_cut_for(&migration.source, created.successor()).await?;
+    ensure!(is_cut, "the source has been reopened by force meanwhile: both may be serving");
     Ok(Report { ok: true, ..report.conclude(&done, format!("{done} What is named above has stayed behind.")) })
 }
 
@@ -336,6 +337,9 @@ async fn prepare(
     concessions: Concessions,
     report: &mut Report,
 ) -> anyhow::Result<Option<i64>> {
+    let turn = Turn::take(&migration.source).await?;
+    turn.await_interrupted().await;
+    let migration = &migration.through(turn.server.clone(), created.until(&migration.target, CUT_KEY));
     let (source, target) = (&migration.source, &migration.target);
     let (successor, unsent) =
         (created.successor(), format!("CloseTime IS NULL OR CloseTime >= '{}'", rfc3339(created.copied_until)));
@@ -353,7 +357,7 @@ async fn prepare(
     if !pause_schedules(migration, concessions, report).await? {
         return Ok(None);
     }
-    tokio::join!(durable::require_for_seal(source, concessions), sleep(SEALING_TIME)).0?;
+    durable::await_seal(source, concessions).await?;
     let survey = survey::settled_runs(migration, wait, report).await?;
     if let Some(first) = survey.first_running.as_ref().filter(|_| !concessions.restart_activities) {
         bail!(
@@ -493,12 +497,11 @@ pub(super) async fn undo(migration: &Migration) -> anyhow::Result<bool> {
     let (own, id) = (created.successor(), &created.target.namespace_id);
     ensure!(!owner::is_cut_for(source, own).await?, owner::IS_CUT);
     owner::put_data(&created.until(target, CUT_KEY), UNDONE_KEY, id.clone()).await?;
-    let successor = owner::reopen(source, target, own).await?;
-    ensure!(successor != Some(own), owner::IS_CUT);
+    ensure!(owner::reopen(source, target, own).await? != Some(own), owner::IS_CUT);
     for _ in 0..DELETIONS_MAX {
         target.call(DeleteNamespaceRequest { namespace_id: id.clone(), ..Default::default() }).await?;
         if target.describe_namespace().await?.and_then(|it| it.namespace_info).is_none_or(|info| info.id != *id) {
-            return Ok(successor.is_none());
+            return Ok(owner::successor(source).await?.is_none());
         }
     }
     bail!("{target} has not deleted its copy: run `undo` again")

@@ -149,6 +149,9 @@ async fn compare_schedules(
             Some(_) if matches!(phase, Phase::Finished(cut) | Phase::Cut(cut) if changed > cut) => {
                 report.problem(Problem::new("schedule", &id, "it was updated at the source after the hand-over"));
             }
+            Some(copy) if phase != Phase::Copying && copy.pause.is_some() && !copy.state().paused => {
+                report.problem(Problem::new("schedule", &id, "the migration has left it paused at the target"));
+            }
             Some(_) if given_up.contains(&id) => report.problem(given_up::problem(&id)),
             Some(_) if matches!(phase, Phase::Finished(cut) if schedules::has_late_actions(source, &id, &original, cut).await?) =>
             {
