@@ -9,7 +9,7 @@ use tokio::time::{sleep, Instant};
 
 use crate::server::Server;
 use crate::to_everstep::SEALING_TIME;
-use crate::Concessions;
+use crate::{messages, Concessions};
 
 /// How long a node or a backup may take to catch up, as after a restart.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -61,7 +61,7 @@ pub async fn require_for_seal(source: &Server, concessions: Concessions) -> anyh
     )
 }
 
-/// Waits until a seal is in force: the leaders know of it, and the polls that were admitted before it have ended.
+/// Waits until a seal is in force: the leaders know of it, and what was admitted or sent before it has arrived.
 pub async fn await_seal(source: &Server, concessions: Concessions) -> anyhow::Result<()> {
     match concessions.allow_partial_seal {
         // This waits for the nodes that work.
@@ -69,5 +69,5 @@ pub async fn await_seal(source: &Server, concessions: Concessions) -> anyhow::Re
         false => require_for_seal(source, concessions).await?,
     }
     sleep(SEALING_TIME).await;
-    Ok(())
+    messages::require_delivered(source).await
 }

@@ -7,6 +7,8 @@ use everstep_reads::requests::GetOutbox;
 use proto::everstep::admin::v1::ListQuarantinedRequest;
 use proto::everstep::migration_service::v1::WaitingMessages;
 use statemachine::quarantine::waiting_messages;
+use statemachine::state::migration::Stage;
+use statemachine::{op, state};
 use tokio::time::{sleep, Instant};
 
 use crate::errors::ApiError;
@@ -17,12 +19,17 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Waits, but not beyond `until`, for the messages that have been sent by now. Returns what still waits in the namespace.
 pub async fn await_delivery(
     frontend: &Frontend,
-    namespace_id: &str,
+    namespace: &state::Namespace,
     until: Instant,
     deadline: Instant,
 ) -> Result<WaitingMessages, ApiError> {
     let mut found = WaitingMessages::default();
     for shard in frontend.router.directory.data_shards() {
+        if namespace.migration.is_some_and(|migration| migration.stage() == Stage::Sealed) {
+            // A read would not wait for the ops that the leader has taken before the seal, and has yet to commit.
+            let empty = op::Op { kind: Some(op::op::Kind::AckOutbox(op::AckOutbox::default())) };
+            frontend.router.propose(Target::Shard(shard), empty, deadline).await?;
+        }
         let read = || frontend.router.fetch(Target::Shard(shard), GetOutbox {}, Consistency::Linearizable, deadline);
         let mut outbox = read().await?;
         let sent = 1..=outbox.last_sent;
@@ -38,7 +45,7 @@ pub async fn await_delivery(
         let page = frontend.server.list_quarantined(page, deadline).await;
         let page = page.map_err(|status| ApiError::Unavailable(status.message().into()))?;
         for row in page.quarantined.into_iter().filter_map(|one| one.quarantine) {
-            let is_ours = row.subject.as_ref().is_some_and(|subject| subject.namespace_id == namespace_id);
+            let is_ours = row.subject.as_ref().is_some_and(|subject| subject.namespace_id == namespace.id);
             if is_ours && waiting_messages(&row) > 0 {
                 found.are_under_way |= row.releasing;
                 found.quarantined = found.quarantined.or(row.subject.filter(|_| !row.releasing));

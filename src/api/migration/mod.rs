@@ -123,7 +123,7 @@ async fn get(frontend: &Frontend, call: Call<GetMigrationRequest>) -> Result<Get
     let mut messages = None;
     if let Some(namespace) = namespace.as_ref().filter(|_| call.message.with_messages) {
         let (until, deadline) = (call.until(WAIT_MAX), call.until(WAIT_MAX + CALL_TIMEOUT));
-        messages = Some(messages::await_delivery(frontend, &namespace.id, until, deadline).await?);
+        messages = Some(messages::await_delivery(frontend, namespace, until, deadline).await?);
     }
     let (deadline, request) = (call.until(CALL_TIMEOUT), call.message);
     let config = frontend.live.of(&request.namespace);

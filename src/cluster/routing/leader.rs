@@ -219,13 +219,13 @@ impl Proposer {
         };
         applied.answer.reserved.retain(|started| call.forwarded_polls.iter().any(|poll| poll.id == started.id));
         let queries = self.after(call, &applied.answer);
-        Ok(self.sealed.refusal(call.shard, &call.namespace_id).unwrap_or_else(|| Committed {
+        Ok(Committed {
             shard: call.shard,
             index: applied.index,
             time: group.earliest_time(),
             answer: applied.answer,
             queries,
-        }))
+        })
     }
 
     fn reserve(&self, group: &Group, call: &EncodedOp) -> Vec<op::Reservation> {

@@ -1,8 +1,7 @@
 //! Lets a shard's leader refuse the ops of clients in a namespace that an export has sealed.
 //!
-//! The node that has admitted such an op may be slow, paused or removed, and not know of the seal. The leader looks before it
-//! proposes, and again before it answers. So once every node has applied the seal, a linearizable read sees all that is ever
-//! acknowledged.
+//! The node that has admitted such an op may be slow, paused or removed, and not know of the seal. Once every node
+//! has applied it, an export commits an empty op in each shard. All that is ever acknowledged comes before that op.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -25,7 +24,7 @@ impl SealedNamespaces {
         Self { directory, cached: Mutex::default() }
     }
 
-    /// Returns the outcome of an op that must not be acknowledged. An empty id stands for an op that no client has sent.
+    /// Returns the outcome of an op that must not be proposed. An empty id stands for an op that no client has sent.
     pub(crate) fn refusal(&self, shard: u32, namespace_id: &str) -> Option<Committed> {
         if namespace_id.is_empty() || simulation::omits(Safeguard::SealAtLeader) {
             return None;

@@ -34,7 +34,7 @@ use crate::server::Server;
 use crate::settings::{self, Names};
 use crate::turn::Turn;
 use crate::workers::{Queues, Watch};
-use crate::{durable, endpoints, messages, now, owner, runs, Concessions, Migration};
+use crate::{durable, endpoints, now, owner, runs, Concessions, Migration};
 
 /// How long the source is left alone before the last pass, so that the pass finds the clients that still use it.
 const QUIET_TIME: Duration = Duration::from_secs(5);
@@ -246,8 +246,7 @@ async fn seal(copier: &Arc<Copier>, concessions: Concessions, report: &mut Repor
     let source = &copier.migration.source;
     owner::seal_for_cluster(&copier.migration, copier.epoch.unwrap_or_default()).await?;
     let rewound = rewind::remove_lost(copier, copier.checked_until(), report);
-    tokio::try_join!(rewound, durable::await_seal(source, concessions))?;
-    messages::require_delivered(source).await
+    tokio::try_join!(rewound, durable::await_seal(source, concessions)).map(drop)
 }
 
 /// Fails if Temporal has lost events that were copied, or what this command has written, because it does not tell of a restore.
