@@ -179,7 +179,15 @@ pub async fn reopen(source: &Server, target: &Server, own: i64) -> anyhow::Resul
 
 /// Lets a source serve again, whoever has taken over by now.
 pub async fn reopen_by_force(source: &Server) -> anyhow::Result<()> {
-    let closed = while_successor(source, [None, successor(source).await?]);
+    let seen = successor(source).await?;
+    let mut closed = while_successor(source, [None, seen]);
+    if let Some(seen) = seen {
+        if !is_cut_for(source, seen).await? {
+            // A later `finish` for the same copy shows only in its cut.
+            closed = closed
+                .only_while(Condition::new(source, move |source| async move { Ok(!is_cut_for(&source, seen).await?) }));
+        }
+    }
     if source.is_everstep() {
         let row = closed.change_migration(Kind::Unseal(Unseal { successor: 0 })).await?;
         ensure!(

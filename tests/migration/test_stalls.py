@@ -194,6 +194,39 @@ def test_a_late_cut_does_not_hide_that_the_source_has_served(tmp_path):
         asyncio.run(overtake())
 
 
+def test_a_stalled_forced_undo_leaves_a_later_hand_over_alone(tmp_path):
+    async def overtake():
+        with Held(source, "ChangeMigration", "answer") as relay:
+            finish = await Commands(target, relay, "n").start("import finish")
+            assert await asyncio.to_thread(relay.has_arrived.wait, PATIENCE)
+            finish.kill()
+            await finish.communicate()
+        with Held(source, "ChangeMigration", "refusal") as relay:
+            stalled = await Commands(target, relay, "n").start("import undo", "--force", "--yes")
+            assert await asyncio.to_thread(relay.has_arrived.wait, PATIENCE)
+            await Commands(target, source, "n").run("import finish")
+            await asyncio.sleep(1)  # For so long, a check is reused.
+            relay.is_released.set()
+            assert b"another command has taken" in (await stalled.communicate())[1]
+        await Commands(target, source, "n").run("import verify")
+
+    with Everstep(tmp_path / "source", "--namespace", "n") as source, Everstep(tmp_path / "target") as target:
+        asyncio.run(overtake())
+
+
+def test_an_import_does_not_end_after_its_source_was_reopened_by_force(tmp_path):
+    async def overtake():
+        with Held(temporal, "UpdateNamespace", containing=b"everstep-handed-over") as relay:
+            stalled = await Commands(target, relay, "n").start("import finish")
+            assert await asyncio.to_thread(relay.has_arrived.wait, PATIENCE)
+            await Commands(target, temporal, "n").run("import undo", "--force", "--yes")
+            relay.is_released.set()
+            assert b"both may be serving" in (await stalled.communicate())[1]
+
+    with Temporal(tmp_path / "temporal", "--namespace", "n") as temporal, Everstep(tmp_path / "target") as target:
+        asyncio.run(overtake())
+
+
 def test_an_export_does_not_end_after_its_source_was_reopened_by_force(tmp_path):
     async def overtake():
         with Held(temporal, "CreateSchedule", "refusal") as relay:

@@ -74,8 +74,11 @@ pub async fn undo(migration: &Migration) -> anyhow::Result<bool> {
     let undone = async {
         let successor = Claim { id: UNDO_CLAIM, epoch }.reopen(migration).await?;
         ensure!(successor != Some(epoch), owner::IS_CUT);
-        target.change_import(epoch, Kind::UndoImport(UndoImport {})).await?;
-        Ok(successor.is_none())
+        if let Err(failed) = target.change_import(epoch, Kind::UndoImport(UndoImport {})).await {
+            // An earlier attempt may have deleted the copy.
+            ensure!(namespace(target).await?.is_none(), failed);
+        }
+        Ok(owner::successor(&migration.source).await?.is_none())
     };
     undone
         .await

@@ -88,10 +88,12 @@ async fn complete(
     report: &mut Report,
 ) -> anyhow::Result<()> {
     let source = &migration.source;
-    ensure!(
-        owner::may_take_over(migration, epoch).await?,
-        "{source} was reopened or restored, or has another target: both may be serving"
-    );
+    let require_closed = async || {
+        let is_closed = owner::may_take_over(migration, epoch).await?;
+        ensure!(is_closed, "{source} was reopened or restored, or has another target: both may be serving");
+        Ok(())
+    };
+    require_closed().await?;
     owner::cut(source, epoch).await?;
     endpoints::copy(migration, report).await?;
     await_waking(&migration.target).await?;
@@ -101,7 +103,7 @@ async fn complete(
             "{obstacle}, so a recovery or restore could lose the import: keep the source until `verify` passes"
         ));
     }
-    Ok(())
+    require_closed().await
 }
 
 /// Returns whether the target's shards may have fallen back to older copies since the last pass.

@@ -117,7 +117,7 @@ async fn begin(migration: &Migration, report: &mut Report) -> anyhow::Result<Cre
     owner::require_no_other(migration, found.as_ref().map(Created::successor)).await?;
     ensure!(
         found.as_ref().is_none_or(|found| !found.is_undone),
-        "an `undo` has begun: run it to its end, and then copy again"
+        "an `undo` has begun: run it to its end, after `undo --force` if it names a cut, and then copy again"
     );
     survey::obstacle_of_target(target).await.map_or(Ok(()), |obstacle| Err(anyhow::anyhow!("{obstacle}")))?;
     if found.is_none() {
