@@ -264,8 +264,8 @@ impl Frontend {
         kind: OpKind,
         deadline: Instant,
     ) -> impl Future<Output = Result<Done, ApiError>> + Send + use<'f> {
-        let op = op::Op { kind: Some(kind) };
-        let committed = self.router.propose_for_client((namespace_id, workflow_id), &op, QueryResults::new(), deadline);
+        let (target, op) = (Target::Workflow { namespace_id, workflow_id }, op::Op { kind: Some(kind) });
+        let committed = self.router.propose_for_client(target, namespace_id, &op, QueryResults::new(), deadline);
         async move { accepted(committed.await?) }
     }
 
@@ -277,19 +277,26 @@ impl Frontend {
         results: QueryResults,
         deadline: Instant,
     ) -> impl Future<Output = Result<Done, ApiError>> + Send + use<'f> {
-        let op = op::Op { kind: Some(kind) };
-        let committed = self.router.propose_for_client((&task.namespace_id, &task.workflow_id), &op, results, deadline);
+        let (target, op) = (Target::of_task(task), op::Op { kind: Some(kind) });
+        let committed = self.router.propose_for_client(target, &task.namespace_id, &op, results, deadline);
         async move { accepted(committed.await?) }
     }
 
     /// Commits an op on the system shard, and waits until this node has applied it.
     pub async fn propose_to_system(&self, kind: OpKind, deadline: Instant) -> Result<Done, ApiError> {
+        self.configure("", kind, deadline).await
+    }
+
+    /// Like [`Self::propose_to_system`], for a setting that an export of the namespace takes along, and its seal therefore stops.
+    pub async fn configure(&self, namespace_id: &str, kind: OpKind, deadline: Instant) -> Result<Done, ApiError> {
         // The router lets a starting node register its configured namespaces, which clients must not make use of.
         if self.router.directory.is_unchecked() {
             return Err(ApiError::Unavailable(ReadOnly::Unchecked.explain().into()));
         }
         let op = op::Op { kind: Some(kind) };
-        let done = accepted(self.router.propose(Target::System, op, deadline).await?)?;
+        let committed =
+            self.router.propose_for_client(Target::System, namespace_id, &op, QueryResults::new(), deadline);
+        let done = accepted(committed.await?)?;
         self.router.wait_applied(done.shard, done.index, deadline).await?;
         Ok(done)
     }

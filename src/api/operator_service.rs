@@ -136,8 +136,8 @@ async fn change_search_attributes<T: Message + prost::Name>(
     call: &Call<T>,
     op: ChangeSearchAttributes,
 ) -> Result<(), ApiError> {
-    frontend.namespace(call, &op.namespace).await?;
-    frontend.propose_to_system(Kind::ChangeSearchAttributes(op), call.until(CALL_TIMEOUT)).await?;
+    let namespace = frontend.namespace(call, &op.namespace).await?;
+    frontend.configure(&namespace.id, Kind::ChangeSearchAttributes(op), call.until(CALL_TIMEOUT)).await?;
     Ok(())
 }
 

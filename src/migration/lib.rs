@@ -107,6 +107,13 @@ impl Migration {
         Arc::new(Self { source, target, namespace: self.namespace.clone(), memory: Default::default() })
     }
 
+    /// Returns the source's namespace as it is now.
+    async fn describe_source(&self) -> anyhow::Result<DescribeNamespaceResponse> {
+        let described = self.source.describe_namespace().await?;
+        let same = described.filter(|it| it.namespace_info.as_ref().is_some_and(|info| info.id == self.namespace_id()));
+        same.with_context(|| format!("the namespace {:?} was deleted at {}", self.source.namespace, self.source))
+    }
+
     fn namespace_id(&self) -> &str {
         self.namespace.namespace_info.as_ref().map_or("", |info| &info.id)
     }

@@ -227,6 +227,28 @@ def test_an_import_does_not_end_after_its_source_was_reopened_by_force(tmp_path)
         asyncio.run(overtake())
 
 
+def test_settings_that_change_until_the_seal_move_along(tmp_path):
+    async def export(namespace, target):
+        with Held(source, "ChangeMigration") as relay:
+            finish = await Commands(relay, target, namespace).start("export finish")
+            assert await asyncio.to_thread(relay.has_arrived.wait, PATIENCE)
+            source.cli(f"operator namespace update -n {namespace} --description late --retention 9d")
+            relay.is_released.set()
+            errors = (await finish.communicate())[1]
+            assert finish.returncode == 0, errors
+        described = json.loads(target.cli(f"operator namespace describe -n {namespace} -o json"))
+        assert described["namespaceInfo"]["description"] == "late"
+        assert described["config"]["workflowExecutionRetentionTtl"] == "777600s"
+
+    with (
+        Everstep(tmp_path / "source", "--namespace", "one", "--namespace", "two") as source,
+        Everstep(tmp_path / "target") as everstep,
+        Temporal(tmp_path / "temporal", can_import=True) as temporal,
+    ):
+        asyncio.run(export("one", everstep))
+        asyncio.run(export("two", temporal))
+
+
 def test_an_export_does_not_end_after_its_source_was_reopened_by_force(tmp_path):
     async def overtake():
         with Held(temporal, "CreateSchedule", "refusal") as relay:

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use everstep_cluster::{Consistency, Target};
 use everstep_reads::requests::GetOutbox;
+use futures::future::try_join_all;
 use proto::everstep::admin::v1::ListQuarantinedRequest;
 use proto::everstep::migration_service::v1::WaitingMessages;
 use statemachine::quarantine::waiting_messages;
@@ -24,12 +25,13 @@ pub async fn await_delivery(
     deadline: Instant,
 ) -> Result<WaitingMessages, ApiError> {
     let mut found = WaitingMessages::default();
+    if namespace.migration.is_some_and(|migration| migration.stage() == Stage::Sealed) {
+        // A read would not wait for the ops that a leader has taken before the seal, and has yet to commit.
+        let empty = op::Op { kind: Some(op::op::Kind::AckOutbox(op::AckOutbox::default())) };
+        let shards = frontend.router.directory.data_shards().into_iter().map(Target::Shard).chain([Target::System]);
+        try_join_all(shards.map(|shard| frontend.router.propose(shard, &empty, deadline))).await?;
+    }
     for shard in frontend.router.directory.data_shards() {
-        if namespace.migration.is_some_and(|migration| migration.stage() == Stage::Sealed) {
-            // A read would not wait for the ops that the leader has taken before the seal, and has yet to commit.
-            let empty = op::Op { kind: Some(op::op::Kind::AckOutbox(op::AckOutbox::default())) };
-            frontend.router.propose(Target::Shard(shard), empty, deadline).await?;
-        }
         let read = || frontend.router.fetch(Target::Shard(shard), GetOutbox {}, Consistency::Linearizable, deadline);
         let mut outbox = read().await?;
         let sent = 1..=outbox.last_sent;

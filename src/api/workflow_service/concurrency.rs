@@ -50,7 +50,7 @@ async fn update(
     validate::length("Identity", &request.identity)?;
     limits::check(&request)?;
     let queue = queue_of(&namespace.id, &request.task_queue, &request.workflow_type);
-    frontend.propose_to_system(concurrency::to_op(&queue, Kind::Update(request.clone())), deadline).await?;
+    frontend.configure(&namespace.id, concurrency::to_op(&queue, Kind::Update(request.clone())), deadline).await?;
     let limit = await_fences(frontend, &queue, deadline).await?.remove(&request.workflow_type);
     Ok(service::UpdateConcurrencyResponse { limit })
 }

@@ -15,6 +15,7 @@ use std::time::Duration;
 use everstep_auth::Grant;
 use everstep_base::telemetry::tasks::{self, Poll};
 use everstep_base::telemetry::traces;
+use everstep_cluster::Target;
 use everstep_matching::{PollRequest, PollResult, Started, Task, UndeliveredTask, UnstartedTask};
 use futures::FutureExt;
 use prost_types::Timestamp;
@@ -469,10 +470,10 @@ async fn start(
     let (router, matching) = (frontend.router.clone(), frontend.matching.clone());
     let (sender, receiver) = oneshot::channel();
     tokio::spawn(async move {
-        let (namespace_id, workflow_id) = (unstarted.task.namespace_id.clone(), unstarted.task.workflow_id.clone());
-        let op = Op { kind: Some(Kind::StartTask(op)) };
-        let committed =
-            router.propose_for_client((&namespace_id, &workflow_id), &op, Default::default(), deadline).await;
+        let (task, op) = (&unstarted.task, Op { kind: Some(Kind::StartTask(op)) });
+        let committed = router
+            .propose_for_client(Target::of_task(task), &task.namespace_id, &op, Default::default(), deadline)
+            .await;
         let started = committed.map_err(ApiError::from).and_then(accepted);
         match &started {
             Ok(_) => drop(unstarted.done()),

@@ -33,7 +33,7 @@ pub async fn update(
     let has_fences = call.message.update_queue_concurrency_limit.is_some() && frontend.has(Rule::KeyConcurrency);
     let queue = queue_of(&namespace.id, &call.message.task_queue, ACTIVITIES);
     let op = UpdateQueueConfig { namespace_id: namespace.id.clone(), request: Some(call.message) };
-    let done = frontend.propose_to_system(Kind::UpdateQueueConfig(op), deadline).await?;
+    let done = frontend.configure(&namespace.id, Kind::UpdateQueueConfig(op), deadline).await?;
     if has_fences {
         await_fences(frontend, &queue, deadline).await?;
     }

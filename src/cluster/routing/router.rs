@@ -113,26 +113,16 @@ impl Router {
         op: impl Borrow<op::Op>,
         deadline: Instant,
     ) -> BoxFuture<'r, Result<Committed, RouteError>> {
-        self.propose_in(target, op.borrow(), "", QueryResults::new(), deadline)
+        self.propose_for_client(target, "", op.borrow(), QueryResults::new(), deadline)
     }
 
     /// Commits the op of a client or a worker, unless an export has sealed its namespace. Query results go along to the leader; only
     /// `CompleteWorkflowTask` ops have any.
     pub fn propose_for_client<'r>(
         &'r self,
-        (namespace_id, workflow_id): (&str, &str),
-        op: &op::Op,
-        query_results: QueryResults,
-        deadline: Instant,
-    ) -> BoxFuture<'r, Result<Committed, RouteError>> {
-        self.propose_in(Target::Workflow { namespace_id, workflow_id }, op, namespace_id, query_results, deadline)
-    }
-
-    fn propose_in<'r>(
-        &'r self,
         target: Target<'_>,
-        op: &op::Op,
         namespace_id: &str,
+        op: &op::Op,
         query_results: QueryResults,
         deadline: Instant,
     ) -> BoxFuture<'r, Result<Committed, RouteError>> {

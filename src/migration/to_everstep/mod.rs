@@ -20,6 +20,7 @@ use futures::{Stream, StreamExt, TryStreamExt};
 use proto::everstep::migration::v1::op::Kind;
 use proto::everstep::migration::v1::{BeginImport, CopiedRun, RecordCopy};
 use proto::temporal::api::common::v1::WorkflowExecution;
+use proto::temporal::api::workflowservice::v1::DescribeNamespaceResponse;
 use statemachine::limits::Limits;
 use statemachine::op::NamespaceMetadata;
 use statemachine::state::migration::Stage;
@@ -157,13 +158,9 @@ async fn begin(migration: &Migration) -> anyhow::Result<state::Namespace> {
     put_namespace(migration, &given_up::recorded(&migration.target).await?, None).await
 }
 
-/// Records the schedules that a report names at the target, in place of those of an earlier `finish`, and Temporal's `marks`.
+/// Brings the namespace's settings up to date. Records the schedules that a report names, in place of those of an earlier `finish`, and Temporal's `marks`.
 async fn record(migration: &Migration, report: &Report, marks: Option<String>) -> anyhow::Result<()> {
-    let named = given_up::named_in(report);
-    if marks.is_some() || named != given_up::recorded(&migration.target).await? {
-        put_namespace(migration, &named, marks).await?;
-    }
-    Ok(())
+    put_namespace(migration, &given_up::named_in(report), marks).await.map(drop)
 }
 
 async fn put_namespace(
@@ -171,7 +168,7 @@ async fn put_namespace(
     schedules: &BTreeSet<String>,
     marks: Option<String>,
 ) -> anyhow::Result<state::Namespace> {
-    let (mut info, config) = (migration.namespace.namespace_info.clone(), migration.namespace.config.clone());
+    let DescribeNamespaceResponse { namespace_info: mut info, config, .. } = migration.describe_source().await?;
     let data = &mut info.get_or_insert_default().data;
     data.retain(|key, _| !key.starts_with(owner::KEY_PREFIX));
     if !schedules.is_empty() {

@@ -20,6 +20,7 @@ use everstep_base::client::MIGRATION_CLIENT;
 use futures::{Stream, StreamExt, TryStreamExt};
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::enums::v1::TaskQueueType;
+use proto::temporal::api::namespace::v1::{NamespaceConfig, NamespaceInfo, UpdateNamespaceInfo};
 use proto::temporal::api::operatorservice::v1::DeleteNamespaceRequest;
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use proto::temporal::api::workflowservice::v1 as api;
@@ -111,7 +112,7 @@ pub(super) async fn find(migration: &Migration) -> anyhow::Result<Option<Created
     }))
 }
 
-/// Creates the target's namespace unless it exists, and registers the search attributes.
+/// Creates the target's namespace or brings its settings up to date, and registers the search attributes.
 async fn begin(migration: &Migration, report: &mut Report) -> anyhow::Result<Created> {
     let (target, found) = (&migration.target, find(migration).await?);
     owner::require_no_other(migration, found.as_ref().map(Created::successor)).await?;
@@ -120,24 +121,7 @@ async fn begin(migration: &Migration, report: &mut Report) -> anyhow::Result<Cre
         "an `undo` has begun: run it to its end, after `undo --force` if it names a cut, and then copy again"
     );
     survey::obstacle_of_target(target).await.map_or(Ok(()), |obstacle| Err(anyhow::anyhow!("{obstacle}")))?;
-    if found.is_none() {
-        let mut info = migration.namespace.namespace_info.clone().unwrap_or_default();
-        info.data.retain(|key, _| !key.starts_with(owner::KEY_PREFIX));
-        info.data.insert(SOURCE_KEY.into(), info.id);
-        let request = api::RegisterNamespaceRequest {
-            namespace: target.namespace.clone(),
-            description: info.description,
-            owner_email: info.owner_email,
-            workflow_execution_retention_period: migration
-                .namespace
-                .config
-                .as_ref()
-                .and_then(|config| config.workflow_execution_retention_ttl),
-            data: info.data,
-            ..Default::default()
-        };
-        target.call(request).await.context("cannot create the namespace")?;
-    }
+    put_namespace(migration, found.as_ref()).await?;
     let until = Instant::now() + CACHE_TIME;
     while target.count_runs("").await.is_err() && Instant::now() < until {
         sleep(Duration::from_millis(500)).await;
@@ -149,6 +133,39 @@ async fn begin(migration: &Migration, report: &mut Report) -> anyhow::Result<Cre
         }
     }
     find(migration).await?.context("the new namespace has disappeared")
+}
+
+async fn put_namespace(migration: &Migration, found: Option<&Created>) -> anyhow::Result<()> {
+    let (target, described) = (&migration.target, migration.describe_source().await?);
+    let NamespaceInfo { id, description, owner_email, mut data, .. } = described.namespace_info.unwrap_or_default();
+    data.retain(|key, _| !key.starts_with(owner::KEY_PREFIX));
+    let (namespace, retention) =
+        (target.namespace.clone(), described.config.and_then(|it| it.workflow_execution_retention_ttl));
+    match found {
+        None => {
+            data.insert(SOURCE_KEY.into(), id);
+            let request = api::RegisterNamespaceRequest {
+                namespace,
+                description,
+                owner_email,
+                workflow_execution_retention_period: retention,
+                data,
+                ..Default::default()
+            };
+            target.call(request).await.context("cannot create the namespace")?;
+        }
+        Some(created) if created.cut.is_none() => {
+            let request = api::UpdateNamespaceRequest {
+                namespace,
+                update_info: Some(UpdateNamespaceInfo { description, owner_email, data, ..Default::default() }),
+                config: Some(NamespaceConfig { workflow_execution_retention_ttl: retention, ..Default::default() }),
+                ..Default::default()
+            };
+            created.until(target, CUT_KEY).call(request).await.context("cannot update the namespace")?;
+        }
+        Some(_) => {}
+    }
+    Ok(())
 }
 
 async fn record(migration: &Migration, key: &str, time: i64) -> anyhow::Result<()> {
@@ -358,6 +375,8 @@ async fn prepare(
         return Ok(None);
     }
     durable::await_seal(source, concessions).await?;
+    // Settings and search attributes may have changed until the seal.
+    begin(migration, report).await?;
     let survey = survey::settled_runs(migration, wait, report).await?;
     if let Some(first) = survey.first_running.as_ref().filter(|_| !concessions.restart_activities) {
         bail!(

@@ -137,7 +137,11 @@ async fn compare_schedules(
             continue;
         };
         met.add_queue(original.task_queue());
-        let changed = time_of(original.info().create_time).max(time_of(original.info().update_time));
+        let last_change = |of: &schedules::Schedule| time_of(of.info().create_time).max(time_of(of.info().update_time));
+        // The last pass may have copied a change from after the beginning of `finish`.
+        let changed = Some(last_change(&original))
+            .filter(|time| copy.as_ref().map(last_change) != Some(*time))
+            .unwrap_or_default();
         match copy {
             None => report.problem(Problem::new("schedule", &id, "the target does not have it")),
             Some(copy) if phase == Phase::Copying && essence(&copy) != essence(&original) => {

@@ -89,7 +89,7 @@ impl<'r> Changer<'r> {
             limits: Some(limits),
             kind: Some(kind),
         };
-        Ok(self.frontend.propose_to_system(op::op::Kind::Deployment(op), self.deadline).await?.answer)
+        Ok(self.frontend.configure(self.namespace_id, op::op::Kind::Deployment(op), self.deadline).await?.answer)
     }
 }
 

@@ -4,6 +4,9 @@ use everstep_backup::RestoreOptions;
 use proto::everstep::migration::v1::{op, Op, Seal};
 use proto::everstep::migration_service::v1::migration_service_client::MigrationServiceClient;
 use proto::everstep::migration_service::v1::{ChangeMigrationRequest, GetMigrationRequest};
+use proto::temporal::api::enums::v1::TaskQueueType;
+use proto::temporal::api::workflowservice::v1::update_task_queue_config_request::RateLimitUpdate;
+use proto::temporal::api::workflowservice::v1::UpdateTaskQueueConfigRequest;
 
 use super::failover;
 use super::mishaps::backup_catches_up;
@@ -64,12 +67,21 @@ pub async fn seal_holds_at_a_node_that_wakes() {
     seal_without("node 3").await;
     let ids = Vec::from_iter((0..20).map(|number| format!("late-{number}")));
     let starts = futures::future::join_all(ids.iter().map(|id| load::start_order(late.clone(), id, "nobody")));
+    let pause = UpdateTaskQueueConfigRequest {
+        namespace: NAMESPACE.into(),
+        task_queue: "nobody".into(),
+        task_queue_type: TaskQueueType::Activity.into(),
+        update_queue_rate_limit: Some(RateLimitUpdate { rate_limit: Some(Default::default()), ..Default::default() }),
+        ..Default::default()
+    };
+    let paused = async { within(30, late.clone().update_task_queue_config(pause)).await.is_ok() };
     let wake = async {
         seconds(1).await;
         faults::heal();
     };
-    let acknowledged = tokio::join!(starts, wake).0.into_iter().flatten().count();
-    require(acknowledged == 0, "safety", || format!("a sealed namespace has acknowledged {acknowledged} starts"));
+    let (starts, is_paused, ()) = tokio::join!(starts, paused, wake);
+    let acknowledged = starts.into_iter().flatten().count() + usize::from(is_paused);
+    require(acknowledged == 0, "safety", || format!("a sealed namespace has acknowledged {acknowledged} calls"));
     require_sealed(3).await;
 }
 
