@@ -54,7 +54,7 @@ const READS_OF_ITEMS: &[&str] = &[
 /// How the names of the RPCs begin that change nothing.
 const READ_PREFIXES: &[&str] = &["Count", "Describe", "Get", "List", "Query"];
 /// Those of the changes that would do harm if they came late. An Everstep target refuses a late `Import` by itself.
-const URGENT_PREFIXES: &[&str] = &["ChangeMigration", "Patch", "Update"];
+const URGENT_PREFIXES: &[&str] = &["ChangeMigration", "Create", "Patch", "Update"];
 pub const LIST_PAGE: i32 = 1000;
 
 /// The request of a unary RPC, whose name is the request's without `Request`.

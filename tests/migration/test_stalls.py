@@ -29,6 +29,7 @@ class Held(Relay):
         if not path.endswith(self.method) or self.containing not in request or self.is_released.is_set():
             return super().relay(path, request, call)
         answer = super().relay(path, request, call) if self.stall == "answer" else None
+        self.time_remaining = call.time_remaining()
         self.has_arrived.set()
         if self.stall == "refusal":
             call.abort(grpc.StatusCode.UNAVAILABLE, "the link is down")
@@ -254,6 +255,7 @@ def test_an_export_does_not_end_after_its_source_was_reopened_by_force(tmp_path)
         with Held(temporal, "CreateSchedule", "refusal") as relay:
             stalled = await Commands(source, relay, "n").start("export finish")
             assert await asyncio.to_thread(relay.has_arrived.wait, PATIENCE)
+            assert relay.time_remaining < 12, "the request must expire while the next command waits"
             await Commands(source, temporal, "n").run("export undo", "--force", "--yes")
             relay.is_released.set()
             assert b"another command has taken" in (await stalled.communicate())[1]

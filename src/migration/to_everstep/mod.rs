@@ -158,7 +158,8 @@ async fn begin(migration: &Migration) -> anyhow::Result<state::Namespace> {
     put_namespace(migration, &given_up::recorded(&migration.target).await?, None).await
 }
 
-/// Brings the namespace's settings up to date. Records the schedules that a report names, in place of those of an earlier `finish`, and Temporal's `marks`.
+/// Brings the namespace's settings up to date. Records the schedules that a report names, in place of those of an earlier `finish`,
+/// and Temporal's `marks`.
 async fn record(migration: &Migration, report: &Report, marks: Option<String>) -> anyhow::Result<()> {
     put_namespace(migration, &given_up::named_in(report), marks).await.map(drop)
 }
