@@ -41,6 +41,15 @@ impl Condition {
         Self { holds: Arc::new(move || holds(server.clone()).boxed()), last: Arc::default() }
     }
 
+    /// Like [`Self::new`], for a caller that has just seen it hold.
+    pub fn seen<F>(server: &Server, holds: impl Fn(Server) -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = anyhow::Result<bool>> + Send + 'static,
+    {
+        let check = Check { began: Moment::now(), usual: Duration::ZERO, fastest: None };
+        Self { last: Arc::new(Mutex::new(Some(check))), ..Self::new(server, holds) }
+    }
+
     /// Fails for good if a condition has ended, and with a status that is retried if a check is too old already. Returns a time at
     /// which all checks were valid.
     pub async fn require_all(all: &[Self]) -> Result<i64, Status> {
@@ -59,12 +68,12 @@ impl Condition {
         if let Some(check) = last.filter(|check| check.began.elapsed() <= REUSE + asked.elapsed()) {
             return Ok(check);
         }
-        let (began, usual) = (Moment::now(), last.map_or(Duration::ZERO, |check| check.fastest));
+        let (began, earlier) = (Moment::now(), last.and_then(|check| check.fastest));
         if !(self.holds)().await.map_err(|error| Status::failed_precondition(format!("not sent: {error:#}")))? {
             return Err(Status::failed_precondition("not sent, because another command has taken the migration over"));
         }
-        let fastest = if last.is_some() { usual.min(began.elapsed()) } else { began.elapsed() };
-        Ok(*last.insert(Check { began, usual, fastest }))
+        let fastest = earlier.into_iter().chain([began.elapsed()]).min();
+        Ok(*last.insert(Check { began, usual: earlier.unwrap_or_default(), fastest }))
     }
 }
 
@@ -74,7 +83,7 @@ struct Check {
     /// The time of the fastest earlier check. A server that is always slow gets that much more.
     usual: Duration,
     /// Likewise, with this check.
-    fastest: Duration,
+    fastest: Option<Duration>,
 }
 
 /// Has both clocks, because only the time of day goes on while a machine is suspended.

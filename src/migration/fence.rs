@@ -14,6 +14,7 @@ use proto::temporal::api::taskqueue::v1::{RateLimit, RateLimitConfig};
 use proto::temporal::api::workflowservice::v1::update_task_queue_config_request::RateLimitUpdate;
 use proto::temporal::api::workflowservice::v1::UpdateTaskQueueConfigRequest;
 
+use crate::condition::Condition;
 use crate::server::Failed;
 use crate::version::Version;
 use crate::{owner, runs, settings, Server};
@@ -39,7 +40,10 @@ pub fn require_possible(source: &Server, queues: &BTreeSet<String>) -> anyhow::R
 pub async fn close(source: &Server, queues: &BTreeSet<String>) -> anyhow::Result<()> {
     require_possible(source, queues)?;
     owner::put_data(source, KEY, serde_json::to_string(&(&recorded(source).await? | queues))?).await?;
-    let close = |queue| async move { set_limit(source, queue, closed(&unfenced(limit(source, queue).await?))).await };
+    let close = |queue| async move {
+        let present = limit(source, queue).await?;
+        set_limit(source, queue, &present, closed(&unfenced(present.clone()))).await
+    };
     for_each(queues, close).await?;
     tokio::time::sleep(SPREADING_TIME).await;
     Ok(())
@@ -49,8 +53,9 @@ pub async fn close(source: &Server, queues: &BTreeSet<String>) -> anyhow::Result
 pub async fn reopen(source: &Server) -> anyhow::Result<()> {
     let queues = recorded(source).await?;
     let reopen = |queue| async move {
-        match earlier(&limit(source, queue).await?) {
-            Some(earlier) => set_limit(source, queue, earlier).await,
+        let present = limit(source, queue).await?;
+        match earlier(&present) {
+            Some(earlier) => set_limit(source, queue, &present, earlier).await,
             None => Ok(()),
         }
     };
@@ -110,13 +115,26 @@ async fn limit(source: &Server, queue: &str) -> Result<RateLimitConfig, Failed> 
     Ok(config.and_then(|config| config.queue_rate_limit).unwrap_or_default())
 }
 
-async fn set_limit(source: &Server, queue: &str, limit: RateLimitUpdate) -> Result<(), Failed> {
+/// Replaces the limit that the caller has just read, unless a user has by the time of a later attempt.
+async fn set_limit(source: &Server, queue: &str, read: &RateLimitConfig, new: RateLimitUpdate) -> Result<(), Failed> {
+    let (name, known) = (queue.to_owned(), [read.rate_limit, new.rate_limit]);
+    let source = source.only_while(Condition::seen(source, move |source| {
+        let name = name.clone();
+        async move {
+            let is_known = known.contains(&limit(&source, &name).await?.rate_limit);
+            ensure!(
+                is_known,
+                "a user has changed the limit of the task queue {name:?} meanwhile: run the command again"
+            );
+            Ok(true)
+        }
+    }));
     let request = UpdateTaskQueueConfigRequest {
         namespace: source.namespace.clone(),
         identity: MIGRATION_CLIENT.into(),
         task_queue: queue.into(),
         task_queue_type: TaskQueueType::Activity.into(),
-        update_queue_rate_limit: Some(limit),
+        update_queue_rate_limit: Some(new),
         ..Default::default()
     };
     source.call(request).await.map(drop)

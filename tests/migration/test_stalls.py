@@ -37,11 +37,11 @@ class Held(Relay):
         return super().relay(path, request, call) if answer is None else answer
 
 
-def create_schedule(server):
+def create_schedule(server, interval="3000d"):
     async def is_listed():
         return "s" in server.cli("schedule list -n n").split()
 
-    server.cli("schedule create -n n -s s --interval 3000d --type T --task-queue q")
+    server.cli(f"schedule create -n n -s s --interval {interval} --type T --task-queue q")
     asyncio.run(eventually(is_listed))
 
 
@@ -135,6 +135,33 @@ def test_an_undo_that_stalls_across_a_later_import_leaves_the_source_closed(tmp_
         create_schedule(temporal)
         direct = Commands(target, temporal, "n")
         asyncio.run(overtake())
+
+
+@pytest.mark.parametrize("method", ["PatchSchedule", "UpdateSchedule"])
+def test_a_delayed_undo_keeps_a_users_change_of_a_schedule(tmp_path, method):
+    async def change_meanwhile():
+        with Held(temporal, "PatchSchedule", "answer") as relay:
+            finish = await Commands(target, relay, "n").start("import finish")
+            assert await asyncio.to_thread(relay.has_arrived.wait, PATIENCE)
+            finish.kill()
+            await finish.communicate()
+        with Held(temporal, method, "refusal") as relay:
+            undo = await Commands(target, relay, "n").start("import undo", "--yes")
+            assert await asyncio.to_thread(relay.has_arrived.wait, PATIENCE)
+            if method == "PatchSchedule":
+                temporal.cli("schedule toggle -n n -s s --pause")
+            else:
+                temporal.cli("schedule update -n n -s s --interval 5s --type New --task-queue q")
+            await asyncio.sleep(1)  # For so long, a check is reused.
+            relay.is_released.set()
+            await undo.communicate()
+
+    with Temporal(tmp_path / "temporal", "--namespace", "n") as temporal, Everstep(tmp_path / "target") as target:
+        create_schedule(temporal, "5s")
+        asyncio.run(change_meanwhile())
+        assert (
+            is_paused(temporal) if method == "PatchSchedule" else "New" in temporal.cli("schedule describe -n n -s s")
+        )
 
 
 def test_a_stalled_copy_does_not_overwrite_the_last_pass(tmp_path):

@@ -32,6 +32,7 @@ pub use self::scheduler::last_outcome;
 use super::report::{Problem, Report};
 use super::server::{Failed, Server};
 use super::{now, rfc3339, runs, time_of};
+use crate::condition::Condition;
 use crate::version::Version;
 
 const NOTE_PREFIX: &str = "Paused for a migration by everstep. It ran until ";
@@ -294,11 +295,25 @@ async fn patch(server: &Server, id: &str, patch: SchedulePatch) -> Result<(), Fa
         .map(drop)
 }
 
+/// Returns the server for changes to a schedule that the caller has just read. A late one must not replace a user's pause.
+fn unless_paused_by_user(server: &Server, id: &str) -> Server {
+    let id = id.to_owned();
+    server.only_while(Condition::seen(server, move |server| {
+        let id = id.clone();
+        async move {
+            let is_paused = describe(&server, &id).await?.is_some_and(|it| it.pause.is_none() && it.is_paused());
+            anyhow::ensure!(!is_paused, "a user has paused the schedule {id:?} meanwhile: run the command again");
+            Ok(true)
+        }
+    }))
+}
+
 /// Pauses a schedule unless it is paused, and returns it as it is then.
 pub async fn pause(server: &Server, id: &str) -> Result<Option<Schedule>, Failed> {
     let before = now() - LAG_MAX;
     match describe_informed(server, id).await? {
         Some(schedule) if !schedule.is_paused() => {
+            let server = &unless_paused_by_user(server, id);
             let before = before_delayed(server, id, &schedule, before).await?;
             let taken_until = remains_after(server, id, &schedule, schedule.info(), before).await?;
             if server.is_everstep() && now() % SECOND > SECOND - PATCH_TIME {

@@ -21,6 +21,8 @@ const BACKFILL_TIME: Duration = Duration::from_millis(500);
 const DELAY_MAX: i64 = 60 * SECOND;
 /// How often the times are triggered that have passed while earlier ones were.
 const TRIGGER_ROUNDS_MAX: usize = 10;
+/// Attempts to update a schedule that users update too.
+const UPDATES_MAX: usize = 10;
 
 /// Waits for a moment early in a second. Times without jitter are whole seconds, so none is due during the next requests.
 pub async fn between_times() {
@@ -28,13 +30,14 @@ pub async fn between_times() {
 }
 
 /// Ends the pause of a migration, and makes up for the times that have passed during it.
-async fn resume(server: &Server, id: &str) -> Result<(), Failed> {
+async fn resume(server: &Server, id: &str) -> anyhow::Result<()> {
     between_times().await;
     let Some(schedule) = describe(server, id).await? else { return Ok(()) };
     let Some(pause) = schedule.pause else { return Ok(()) };
     if schedule.state().paused {
-        return patch(server, id, SchedulePatch { pause: schedule.state().notes, ..Default::default() }).await;
+        return Ok(patch(server, id, SchedulePatch { pause: schedule.state().notes, ..Default::default() }).await?);
     }
+    let server = &super::unless_paused_by_user(server, id);
     let taken_until = match schedule.info().buffer_size > 0 || schedule.hides_buffer(server) {
         true if server.is_everstep() => triggers::kept_until(server, id, &schedule, pause.time).await?,
         true => scheduler::handled(server, id, pause.time - LAG_MAX, true).await?.unwrap_or(pause.time),
@@ -123,7 +126,7 @@ async fn resume_with_limit(
     schedule: Schedule,
     pause: Pause,
     spans: Vec<(i64, i64)>,
-) -> Result<(), Failed> {
+) -> anyhow::Result<()> {
     let (mut state, info) = (schedule.state(), schedule.info());
     // An interrupted command may have made a backfill.
     let backfilled =
@@ -148,7 +151,7 @@ async fn resume_with_limit(
         let room = schedule.waiting_times_max().saturating_sub(info.buffer_size as usize);
         state.remaining_actions -= usize::try_from(counted).unwrap_or_default().max(room).min(missed.len()) as i64;
     }
-    set_state(server, id, schedule, state).await
+    set_state(server, id, state).await
 }
 
 /// Resumes a schedule of Temporal that is soon due. Temporal skips the times until it gets round to the request, and tells
@@ -158,11 +161,11 @@ async fn resume_before_next_time(
     id: &str,
     schedule: Schedule,
     (after, until): (i64, i64),
-) -> Result<(), Failed> {
+) -> anyhow::Result<()> {
     let state = schedule.state();
     let pause = Pause { taken_until: until, time: until }.note(&state.notes);
     patch(server, id, SchedulePatch { pause, ..backfill(after, until) }).await?;
-    set_state(server, id, schedule, state).await?;
+    set_state(server, id, state).await?;
     let resumed = describe(server, id).await?.map_or(0, |schedule| time_of(schedule.info().update_time));
     if resumed > until + MILLISECOND {
         patch(server, id, backfill(until, resumed)).await?;
@@ -178,20 +181,30 @@ fn backfill(after: i64, until: i64) -> SchedulePatch {
     }
 }
 
-async fn set_state(server: &Server, id: &str, schedule: Schedule, state: ScheduleState) -> Result<(), Failed> {
-    let definition = schedule.described.schedule.unwrap_or_default();
-    let request = UpdateScheduleRequest {
-        namespace: server.namespace.clone(),
-        schedule_id: id.into(),
-        schedule: Some(Definition { state: Some(state), ..definition }),
-        identity: MIGRATION_CLIENT.into(),
-        request_id: uuid::Uuid::new_v4().to_string(),
-        ..Default::default()
-    };
-    server.find(request).await.map(drop)
+/// Replaces the migration's pause. An update has the whole definition, so its conflict token keeps it from reverting a user's.
+async fn set_state(server: &Server, id: &str, state: ScheduleState) -> anyhow::Result<()> {
+    for _ in 0..UPDATES_MAX {
+        // Temporal ignores an update with an old token, and does not tell.
+        let Some(schedule) = describe(server, id).await?.filter(|it| it.pause.is_some()) else { return Ok(()) };
+        let definition = schedule.described.schedule.unwrap_or_default();
+        let request = UpdateScheduleRequest {
+            namespace: server.namespace.clone(),
+            schedule_id: id.into(),
+            schedule: Some(Definition { state: Some(state.clone()), ..definition }),
+            conflict_token: schedule.described.conflict_token,
+            identity: MIGRATION_CLIENT.into(),
+            request_id: uuid::Uuid::new_v4().to_string(),
+            ..Default::default()
+        };
+        match server.find(request).await {
+            Err(failed) if failed.status.message().contains("conflict token") => {}
+            answer => drop(answer?),
+        }
+    }
+    anyhow::bail!("the schedule {id:?} keeps changing, and is still paused: run the command again")
 }
 
 pub async fn resume_all(server: &Server, ids: Vec<String>) -> anyhow::Result<()> {
     let ids = futures::stream::iter(ids).map(Ok);
-    Ok(ids.try_for_each_concurrent(runs::CONCURRENCY, |id| async move { resume(server, &id).await }).await?)
+    ids.try_for_each_concurrent(runs::CONCURRENCY, |id| async move { resume(server, &id).await }).await
 }
