@@ -209,17 +209,21 @@ def test_a_source_refuses_changes_that_come_too_late(tmp_path):
             change(time=time.time_ns())
 
 
-def test_a_late_cut_does_not_hide_that_the_source_has_served(tmp_path):
-    async def overtake():
-        with Held(source, "ChangeMigration", containing=b"\x08\x01\x10") as relay:
-            stalled = await Commands(target, relay, "n").start("import finish")
-            assert await asyncio.to_thread(relay.has_arrived.wait, PATIENCE)
-            await Commands(target, source, "n").run("import undo", "--force", "--yes")
-            relay.is_released.set()
-            assert b"has been reopened" in (await stalled.communicate())[1]
+async def reopen_before_the_cut(source, target, method, containing):
+    """Returns the errors of a `finish` whose last change of the source is held back until `undo --force` has ended."""
+    with Held(source, method, containing=containing) as relay:
+        stalled = await Commands(target, relay, "n").start("import finish")
+        assert await asyncio.to_thread(relay.has_arrived.wait, PATIENCE)
+        await Commands(target, source, "n").run("import undo", "--force", "--yes")
+        relay.is_released.set()
+        return (await stalled.communicate())[1]
 
+
+def test_a_late_cut_does_not_hide_that_the_source_has_served(tmp_path):
+    seal_with_cut = b"\x08\x01\x10"
     with Everstep(tmp_path / "source", "--namespace", "n") as source, Everstep(tmp_path / "target") as target:
-        asyncio.run(overtake())
+        errors = asyncio.run(reopen_before_the_cut(source, target, "ChangeMigration", seal_with_cut))
+        assert b"has been reopened" in errors
 
 
 def test_a_stalled_forced_undo_leaves_a_later_hand_over_alone(tmp_path):
@@ -243,16 +247,9 @@ def test_a_stalled_forced_undo_leaves_a_later_hand_over_alone(tmp_path):
 
 
 def test_an_import_does_not_end_after_its_source_was_reopened_by_force(tmp_path):
-    async def overtake():
-        with Held(temporal, "UpdateNamespace", containing=b"everstep-handed-over") as relay:
-            stalled = await Commands(target, relay, "n").start("import finish")
-            assert await asyncio.to_thread(relay.has_arrived.wait, PATIENCE)
-            await Commands(target, temporal, "n").run("import undo", "--force", "--yes")
-            relay.is_released.set()
-            assert b"both may be serving" in (await stalled.communicate())[1]
-
     with Temporal(tmp_path / "temporal", "--namespace", "n") as temporal, Everstep(tmp_path / "target") as target:
-        asyncio.run(overtake())
+        errors = asyncio.run(reopen_before_the_cut(temporal, target, "UpdateNamespace", b"everstep-handed-over"))
+        assert b"both may be serving" in errors
 
 
 def test_settings_that_change_until_the_seal_move_along(tmp_path):
