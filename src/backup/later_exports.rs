@@ -131,6 +131,6 @@ fn instead_of(op: Op, system: &Rebuild, deleted: &mut Vec<String>) -> anyhow::Re
 
 fn sealed(system: &Rebuild) -> anyhow::Result<BTreeSet<String>> {
     let all = tables::namespaces(&system.rows(), None, usize::MAX)?.into_iter();
-    let sealed = all.filter(|row| row.migration.is_some_and(|migration| migration.stage() == Stage::Sealed));
+    let sealed = all.filter(statemachine::migration::is_sealed);
     Ok(sealed.filter_map(|row| Some(row.info?.name)).collect())
 }

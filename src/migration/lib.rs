@@ -121,7 +121,7 @@ impl Migration {
     /// Reads the source, and reports what would be moved and what would be refused.
     #[boxed(?Send)]
     pub async fn check(self: &Arc<Self>) -> anyhow::Result<Report> {
-        version::require_exportable(&self.source).await?;
+        version::require_exportable(&self.source)?;
         let mut report = match self.target.is_everstep() {
             true => to_everstep::check(self).await?,
             false => to_temporal::check(self).await?,
@@ -135,7 +135,7 @@ impl Migration {
     /// Copies what can be copied while the source serves.
     #[boxed(?Send)]
     pub async fn copy(self: &Arc<Self>) -> anyhow::Result<Report> {
-        version::require_exportable(&self.source).await?;
+        version::require_exportable(&self.source)?;
         match self.target.is_everstep() {
             true => to_everstep::copy(self).await,
             false => to_temporal::copy(self).await,
@@ -145,7 +145,7 @@ impl Migration {
     /// Copies the rest, and hands the namespace over to the target.
     #[boxed(?Send)]
     pub async fn finish(self: &Arc<Self>, concessions: Concessions) -> anyhow::Result<Report> {
-        version::require_exportable(&self.source).await?;
+        version::require_exportable(&self.source)?;
         archive::flush_source(self).await?;
         match self.target.is_everstep() {
             true => to_everstep::finish(self, concessions).await,

@@ -3,14 +3,13 @@
 
 use std::time::Duration;
 
-use anyhow::{bail, ensure, Context};
+use anyhow::{bail, ensure};
 use proto::everstep::migration_service::v1::WaitingMessages;
 use statemachine::quarantine::{describe, Subject};
 use tokio::time::{sleep, Instant};
 
 use crate::report::{Problem, Report};
 use crate::server::Server;
-use crate::version;
 
 /// How long the source may take to deliver its backlog of messages.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -41,7 +40,7 @@ async fn waiting(source: &Server) -> anyhow::Result<WaitingMessages> {
     if !source.is_everstep() {
         return Ok(WaitingMessages::default());
     }
-    source.waiting_messages().await?.with_context(|| version::too_old_to_export(source))
+    Ok(source.waiting_messages().await?)
 }
 
 fn held_by(subject: &Subject) -> String {

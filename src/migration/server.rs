@@ -22,7 +22,7 @@ use proto::temporal::api::operatorservice::v1 as operator;
 use proto::temporal::api::workflowservice::v1 as api;
 use proto::temporal::server::api::adminservice::v1 as admin;
 use proto::Message;
-use statemachine::{concurrency, state};
+use statemachine::{concurrency, state, Rule};
 use tokio::time::{sleep, timeout, Instant};
 use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::Endpoint;
@@ -54,7 +54,7 @@ const READS_OF_ITEMS: &[&str] = &[
 /// How the names of the RPCs begin that change nothing.
 const READ_PREFIXES: &[&str] = &["Count", "Describe", "Get", "List", "Query"];
 /// Those of the changes that would do harm if they came late. An Everstep target refuses a late `Import` by itself.
-const URGENT_PREFIXES: &[&str] = &["ChangeMigration", "Create", "Patch", "Update"];
+const URGENT_PREFIXES: &[&str] = &["ChangeMigration", "Create", "Patch", "Resume", "Suspend", "Update"];
 pub const LIST_PAGE: i32 = 1000;
 
 /// The request of a unary RPC, whose name is the request's without `Request`.
@@ -132,6 +132,8 @@ rpcs! { own::migration_service_server:
     GetMigrationRequest -> GetMigrationResponse,
     GetStandaloneRequest -> GetStandaloneResponse,
     ImportRequest -> ImportResponse,
+    ResumeScheduleRequest -> ResumeScheduleResponse,
+    SuspendScheduleRequest -> SuspendScheduleResponse,
 }
 
 rpcs! { archive::archive_service_server:
@@ -205,7 +207,8 @@ pub struct Server {
     unanswered: Arc<AtomicUsize>,
     /// The least by which the clock of an Everstep cluster is ahead of this machine's, or `i64::MIN` if it has not told.
     clock_lead: Arc<AtomicI64>,
-    is_everstep: bool,
+    /// The data format of an Everstep cluster. Version 0.3.0 tells 0.
+    format: Option<u32>,
     pub version: Version,
     /// False for Temporal's standard visibility, which cannot count, and knows hardly any queries.
     pub has_queries: bool,
@@ -247,14 +250,14 @@ impl Server {
             conditions: Vec::new(),
             unanswered: Arc::default(),
             clock_lead: Arc::new(AtomicI64::new(i64::MIN)),
-            is_everstep: false,
+            format: None,
             version: Version::default(),
             has_queries: true,
             denied: Arc::default(),
         };
         let exists = server.describe_namespace().await?.is_some();
-        if server.offers_migrations().await? {
-            return Ok(Self { is_everstep: true, ..server });
+        if let format @ Some(_) = server.read_format().await? {
+            return Ok(Self { format, ..server });
         }
         let version =
             Version(server.call_if_possible(api::GetSystemInfoRequest {}).await?.unwrap_or_default().server_version);
@@ -428,15 +431,21 @@ impl Server {
     }
 
     pub fn is_everstep(&self) -> bool {
-        self.is_everstep
+        self.format.is_some()
     }
 
-    async fn offers_migrations(&self) -> anyhow::Result<bool> {
+    /// Returns whether the server is an Everstep cluster that is known to follow a rule.
+    pub fn has(&self, rule: Rule) -> bool {
+        self.format.is_some_and(|format| format >= rule.since().number())
+    }
+
+    /// Returns `None` if the server is no Everstep cluster.
+    async fn read_format(&self) -> anyhow::Result<Option<u32>> {
         match self.migration().await {
-            Ok(_) => Ok(true),
-            Err(failed) if failed.status.code() == Code::Unimplemented => Ok(false),
+            Ok(answer) => Ok(Some(answer.format)),
+            Err(failed) if failed.status.code() == Code::Unimplemented => Ok(None),
             // A proxy in front of Temporal may deny every service that it does not know.
-            Err(failed) if failed.is_not_offered() && failed.status.message() != "Request unauthorized." => Ok(false),
+            Err(failed) if failed.is_not_offered() && failed.status.message() != "Request unauthorized." => Ok(None),
             Err(failed) => Err(failed).context("a migration needs the cluster's admin role, and data format 3"),
         }
     }
@@ -471,10 +480,11 @@ impl Server {
         Ok(answer.lost_at.map(|_| answer.lacking))
     }
 
-    /// Returns the messages between workflows that have not arrived, after a short wait. Version 0.3.0 does not tell.
-    pub async fn waiting_messages(&self) -> Result<Option<own::WaitingMessages>, Failed> {
-        let namespace = self.namespace.clone();
-        Ok(self.call(own::GetMigrationRequest { namespace, with_messages: true, ..Default::default() }).await?.messages)
+    /// Returns the messages between workflows that have not arrived, after a short wait.
+    pub async fn waiting_messages(&self) -> Result<own::WaitingMessages, Failed> {
+        let request =
+            own::GetMigrationRequest { namespace: self.namespace.clone(), with_messages: true, ..Default::default() };
+        Ok(self.call(request).await?.messages.unwrap_or_default())
     }
 
     /// Returns the task queues that have settings.

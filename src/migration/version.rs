@@ -1,6 +1,7 @@
 //! The version of a source. docs/reference/migration.md lists what older ones of Temporal leave out of their answers.
 
 use anyhow::ensure;
+use statemachine::Rule;
 
 use crate::{Report, Server};
 
@@ -43,17 +44,15 @@ pub fn require_supported(source: &Server) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Fails if an Everstep source is too old to tell whether a move would lose something.
-pub async fn require_exportable(source: &Server) -> anyhow::Result<()> {
-    ensure!(!source.is_everstep() || source.migration().await?.lost_at.is_some(), too_old_to_export(source));
+/// Fails if a move from an Everstep source could lose something. Before format 4, a shard's leader may be of version 0.3.0, which
+/// neither enforces a seal nor tells of waiting messages, and a paused schedule drops actions.
+pub fn require_exportable(source: &Server) -> anyhow::Result<()> {
+    ensure!(
+        !source.is_everstep() || source.has(Rule::SuspendedSchedules),
+        "{source} has a data format before 4, with which a move could lose writes, messages or a schedule's actions: upgrade its \
+         nodes first, and then run `everstep cluster upgrade`"
+    );
     Ok(())
-}
-
-pub fn too_old_to_export(source: &Server) -> String {
-    format!(
-        "{source} runs version 0.3.0, which does not tell of messages that wait between its workflows, so a move could lose them: \
-         upgrade its nodes first. It can keep its data format"
-    )
 }
 
 /// Reports the source's version, and what it cannot tell.

@@ -96,9 +96,11 @@ checked! {
     CreateSchedule = schedule::Create { namespace: NamespaceMetadata, request: api::CreateScheduleRequest }
     DeleteSchedule = schedule::Delete { namespace: NamespaceMetadata }
     PatchSchedule = schedule::Patch { namespace: NamespaceMetadata, request: api::PatchScheduleRequest }
+    ResumeSchedule = schedule::Resume { namespace: NamespaceMetadata }
     StartScheduledWorkflow = schedule::Start {
         namespace: NamespaceMetadata, request: api::StartWorkflowExecutionRequest
     }
+    SuspendSchedule = schedule::Suspend { namespace: NamespaceMetadata }
     UpdateSchedule = schedule::Update { namespace: NamespaceMetadata, request: api::UpdateScheduleRequest }
 
     DeleteStandalone = standalone::Delete { namespace: NamespaceMetadata, request: api::DeleteActivityExecutionRequest }

@@ -266,6 +266,8 @@ rules! {
     SweepsRepeated since V4;
     /// No `finish` can take an import over from an `undo`, which may be reopening the source.
     FinalUndo since V4;
+    /// An export suspends the schedules, which keep their waiting actions and make up for their times when they are resumed.
+    SuspendedSchedules since V4;
 }
 
 /// A format version. A release freezes its newest format, so the first new rule after a release needs a new format.

@@ -9,14 +9,12 @@ use proto::temporal::api::schedule::v1::{Schedule, SchedulePatch};
 use proto::temporal::api::workflow::v1::NewWorkflowExecutionInfo;
 use proto::Message;
 use statemachine::reject::code;
-use statemachine::schedule::spec;
+use statemachine::schedule::{spec, NOTES_BYTES_MAX};
 use statemachine::workflow::options;
 use statemachine::{Format, Reject};
 
 use super::{blob, memo, priority, refuse, required, retry_policy, start_task_queue, timeout, Checked};
 
-/// Maximum length of the notes of a pause (Temporal: ScheduleNotesSizeLimit).
-const NOTES_BYTES_MAX: usize = 1000;
 /// An example of the timestamp that a schedule appends to its workflow ids. It counts towards the id's length limit.
 const TIME_IN_ID: &str = "-2009-11-10T23:00:00Z";
 

@@ -3,45 +3,20 @@
 import asyncio
 import contextlib
 import json
-import threading
 import time
 
 import grpc
 import pytest
-from older import Relay
+from held import Held
 from servers import PATIENCE, Commands, Everstep, Temporal, eventually
 from temporalio.api.workflowservice.v1 import PatchScheduleRequest, UpdateNamespaceRequest
 
 
-class Held(Relay):
-    """Stalls at a method until it is released: holds its requests back, holds its answers back, or refuses it."""
-
-    def __init__(self, temporal, method, stall="request", containing=b""):
-        super().__init__(temporal)
-        self.method, self.stall, self.containing = method, stall, containing
-        self.has_arrived, self.is_released = threading.Event(), threading.Event()
-
-    def __exit__(self, *error):
-        self.is_released.set()
-        super().__exit__(*error)
-
-    def relay(self, path, request, call):
-        if not path.endswith(self.method) or self.containing not in request or self.is_released.is_set():
-            return super().relay(path, request, call)
-        answer = super().relay(path, request, call) if self.stall == "answer" else None
-        self.time_remaining = call.time_remaining()
-        self.has_arrived.set()
-        if self.stall == "refusal":
-            call.abort(grpc.StatusCode.UNAVAILABLE, "the link is down")
-        self.is_released.wait(PATIENCE)
-        return super().relay(path, request, call) if answer is None else answer
-
-
-def create_schedule(server, interval="3000d"):
+def create_schedule(server):
     async def is_listed():
         return "s" in server.cli("schedule list -n n").split()
 
-    server.cli(f"schedule create -n n -s s --interval {interval} --type T --task-queue q")
+    server.cli("schedule create -n n -s s --interval 3000d --type T --task-queue q")
     asyncio.run(eventually(is_listed))
 
 
@@ -137,33 +112,6 @@ def test_an_undo_that_stalls_across_a_later_import_leaves_the_source_closed(tmp_
         asyncio.run(overtake())
 
 
-@pytest.mark.parametrize("method", ["PatchSchedule", "UpdateSchedule"])
-def test_a_delayed_undo_keeps_a_users_change_of_a_schedule(tmp_path, method):
-    async def change_meanwhile():
-        with Held(temporal, "PatchSchedule", "answer") as relay:
-            finish = await Commands(target, relay, "n").start("import finish")
-            assert await asyncio.to_thread(relay.has_arrived.wait, PATIENCE)
-            finish.kill()
-            await finish.communicate()
-        with Held(temporal, method, "refusal") as relay:
-            undo = await Commands(target, relay, "n").start("import undo", "--yes")
-            assert await asyncio.to_thread(relay.has_arrived.wait, PATIENCE)
-            if method == "PatchSchedule":
-                temporal.cli("schedule toggle -n n -s s --pause")
-            else:
-                temporal.cli("schedule update -n n -s s --interval 5s --type New --task-queue q")
-            await asyncio.sleep(1)  # For so long, a check is reused.
-            relay.is_released.set()
-            await undo.communicate()
-
-    with Temporal(tmp_path / "temporal", "--namespace", "n") as temporal, Everstep(tmp_path / "target") as target:
-        create_schedule(temporal, "5s")
-        asyncio.run(change_meanwhile())
-        assert (
-            is_paused(temporal) if method == "PatchSchedule" else "New" in temporal.cli("schedule describe -n n -s s")
-        )
-
-
 def test_a_stalled_copy_does_not_overwrite_the_last_pass(tmp_path):
     async def overtake():
         with (
@@ -195,6 +143,9 @@ def test_a_sealed_source_refuses_a_late_request_to_resume_a_schedule(tmp_path):
                 PatchScheduleRequest(namespace="n", schedule_id="s", patch={"unpause": "late"}).SerializeToString(),
                 metadata=[("client-name", "everstep-migration")],
             )
+        with grpc.insecure_channel(source.address) as channel, pytest.raises(grpc.RpcError, match="is sealed"):
+            namespace_and_id = b"\x0a\x01n\x12\x01s"
+            channel.unary_unary("/everstep.migration_service.v1.MigrationService/ResumeSchedule")(namespace_and_id)
 
 
 def test_a_source_refuses_changes_that_come_too_late(tmp_path):

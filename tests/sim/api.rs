@@ -152,6 +152,8 @@ impl Api {
             }
             Kind::Patch(op) => validate::schedule::patch(op.request.get_or_insert_default().patch.as_ref()),
             Kind::Delete(_)
+            | Kind::Suspend(_)
+            | Kind::Resume(_)
             | Kind::Start(_)
             | Kind::Stop(_)
             | Kind::Ask(_)

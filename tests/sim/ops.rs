@@ -142,6 +142,8 @@ ops! {
         UpdateSchedule = Update by UpdateSchedule;
         PatchSchedule = Patch by PatchSchedule;
         DeleteSchedule = Delete by DeleteSchedule;
+        SuspendSchedule = Suspend since SuspendedSchedules by SuspendSchedule;
+        ResumeSchedule = Resume since SuspendedSchedules by SuspendSchedule;
         StartScheduled = Start by Deliver;
         StopScheduled = Stop by Deliver;
         AskScheduled = Ask since Resync by Deliver;

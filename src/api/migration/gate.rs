@@ -10,7 +10,7 @@ use everstep_base::client::MIGRATION_CLIENT;
 use proto::temporal::api::schedule::v1::SchedulePatch;
 use statemachine::state::migration::Stage;
 use statemachine::system::sweep::may_have_older_runs;
-use statemachine::Reject;
+use statemachine::{migration, Reject};
 use tokio::time::{sleep, Instant};
 
 use crate::call::Call;
@@ -61,10 +61,11 @@ pub async fn pass<T>(
     }
 }
 
-/// Refuses all but a pause of a sealed namespace's schedule. Anything else is a late request of an earlier migration.
+/// Refuses all but a pause of a sealed namespace's schedule, as the command of 0.3.0 sends it. Anything else is a late request of an earlier migration.
 pub fn pass_patch(namespace: &Namespace, patch: &SchedulePatch) -> Result<(), ApiError> {
-    let is_sealed = namespace.migration.is_some_and(|migration| migration.stage() == Stage::Sealed);
-    match is_sealed && *patch != (SchedulePatch { pause: patch.pause.clone(), ..Default::default() }) {
+    match migration::is_sealed(namespace)
+        && *patch != (SchedulePatch { pause: patch.pause.clone(), ..Default::default() })
+    {
         true => Err(sealed(name_of(namespace))),
         false => Ok(()),
     }

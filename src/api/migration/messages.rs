@@ -7,9 +7,9 @@ use everstep_reads::requests::GetOutbox;
 use futures::future::try_join_all;
 use proto::everstep::admin::v1::ListQuarantinedRequest;
 use proto::everstep::migration_service::v1::WaitingMessages;
+use statemachine::migration::is_sealed;
 use statemachine::quarantine::waiting_messages;
-use statemachine::state::migration::Stage;
-use statemachine::{op, state};
+use statemachine::state;
 use tokio::time::{sleep, Instant};
 
 use crate::errors::ApiError;
@@ -25,11 +25,10 @@ pub async fn await_delivery(
     deadline: Instant,
 ) -> Result<WaitingMessages, ApiError> {
     let mut found = WaitingMessages::default();
-    if namespace.migration.is_some_and(|migration| migration.stage() == Stage::Sealed) {
+    if is_sealed(namespace) {
         // A read would not wait for the ops that a leader has taken before the seal, and has yet to commit.
-        let empty = op::Op { kind: Some(op::op::Kind::AckOutbox(op::AckOutbox::default())) };
         let shards = frontend.router.directory.data_shards().into_iter().map(Target::Shard).chain([Target::System]);
-        try_join_all(shards.map(|shard| frontend.router.propose(shard, &empty, deadline))).await?;
+        try_join_all(shards.map(|shard| frontend.router.commit_nothing(shard, deadline))).await?;
     }
     for shard in frontend.router.directory.data_shards() {
         let read = || frontend.router.fetch(Target::Shard(shard), GetOutbox {}, Consistency::Linearizable, deadline);

@@ -5,6 +5,7 @@ pub(super) mod foreign_token;
 pub(super) mod gate;
 mod messages;
 pub(super) mod same_cluster;
+mod schedules;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,6 +20,7 @@ use proto::everstep::migration_service::v1::migration_service_server::{self, SER
 use proto::everstep::migration_service::v1::{
     ChangeMigrationRequest, ChangeMigrationResponse, GetCopiesRequest, GetCopiesResponse, GetMigrationRequest,
     GetMigrationResponse, GetStandaloneRequest, GetStandaloneResponse, ImportRequest, ImportResponse,
+    ResumeScheduleRequest, ResumeScheduleResponse, SuspendScheduleRequest, SuspendScheduleResponse,
 };
 use proto::temporal::api::common::v1::Callback;
 use proto::temporal::api::namespace::v1::NamespaceInfo;
@@ -45,7 +47,7 @@ const WAIT_MAX: Duration = Duration::from_secs(10);
 
 pub struct MigrationService(pub Arc<Frontend>);
 
-/// Only the changes of a migration's stage are audited, because an import makes a request for every run.
+/// Only the changes of a migration's stage and of schedules are audited, because an import makes a request for every run.
 #[tonic::async_trait]
 impl migration_service_server::MigrationService for MigrationService {
     async fn get_migration(
@@ -77,6 +79,28 @@ impl migration_service_server::MigrationService for MigrationService {
 
     async fn import(&self, request: Request<ImportRequest>) -> Result<Response<ImportResponse>, Status> {
         answer(None, import(&self.0, Call::new(request)).await.map(|()| ImportResponse {}))
+    }
+
+    async fn suspend_schedule(
+        &self,
+        request: Request<SuspendScheduleRequest>,
+    ) -> Result<Response<SuspendScheduleResponse>, Status> {
+        let call = Call::new(request);
+        answer(
+            self.0.record(SERVICE_NAME, &call),
+            schedules::suspend(&self.0, call).await.map(|()| SuspendScheduleResponse {}),
+        )
+    }
+
+    async fn resume_schedule(
+        &self,
+        request: Request<ResumeScheduleRequest>,
+    ) -> Result<Response<ResumeScheduleResponse>, Status> {
+        let call = Call::new(request);
+        answer(
+            self.0.record(SERVICE_NAME, &call),
+            schedules::resume(&self.0, call).await.map(|()| ResumeScheduleResponse {}),
+        )
     }
 }
 
@@ -118,7 +142,8 @@ async fn get(frontend: &Frontend, call: Call<GetMigrationRequest>) -> Result<Get
     }
     let mut lacking = Vec::new();
     if call.message.with_lacking {
-        lacking = frontend.server.await_all_copies(call.until(WAIT_MAX)).await?;
+        let is_sealed = namespace.as_ref().is_some_and(migration::is_sealed);
+        lacking = frontend.server.await_all_copies(is_sealed, call.until(WAIT_MAX)).await?;
     }
     let mut messages = None;
     if let Some(namespace) = namespace.as_ref().filter(|_| call.message.with_messages) {
@@ -149,6 +174,7 @@ async fn get(frontend: &Frontend, call: Call<GetMigrationRequest>) -> Result<Get
         lost_at: Some(lost_at(frontend)?),
         lacking,
         messages,
+        format: frontend.router.directory.format().number(),
     })
 }
 

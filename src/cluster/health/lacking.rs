@@ -23,17 +23,33 @@ struct Lacking {
 impl Server {
     /// Waits until all nodes and the continuous backup have what the system shard has committed by now, but not for those that
     /// are failing, nor beyond `until`. Returns the names of those that may lack it.
-    pub async fn await_all_copies(self: &Arc<Self>, until: Instant) -> Result<Vec<String>, RouteError> {
+    ///
+    /// A node that loses power may forget that it has applied an entry, unless it has synced a later one. `with_later_entry` commits
+    /// and awaits such an entry too.
+    pub async fn await_all_copies(
+        self: &Arc<Self>,
+        with_later_entry: bool,
+        until: Instant,
+    ) -> Result<Vec<String>, RouteError> {
         let rows = self.router.read(Target::System, until).await?;
         let time = tables::shard_time(&rows).map_err(|fault| RouteError::Unavailable { why: fault.to_string() })?;
         drop(rows);
         let own = self.node_status().replicas.into_iter().find(|replica| replica.shard == SYSTEM_SHARD);
         let index = own.ok_or_else(|| self.router.not_ready())?.applied;
         self.want_backup_after(time);
+        let lacking = self.await_copies(index, time, until).await;
+        if !with_later_entry || !lacking.is_empty() || self.directory.read_only().is_some() {
+            return Ok(lacking);
+        }
+        let later = self.router.commit_nothing(Target::System, until).await?;
+        Ok(self.await_copies(later.index, time, until).await)
+    }
+
+    async fn await_copies(self: &Arc<Self>, index: u64, time: i64, until: Instant) -> Vec<String> {
         loop {
             let lacking = lacking(&self.status().await, index, time);
             if lacking.iter().all(|it| it.is_failing) || Instant::now() + CHECK_INTERVAL >= until {
-                return Ok(lacking.into_iter().map(|it| it.name).collect());
+                return lacking.into_iter().map(|it| it.name).collect();
             }
             sleep(CHECK_INTERVAL).await;
         }

@@ -193,6 +193,12 @@ impl Router {
         (Instant::now() < deadline).then_some(()).ok_or(RouteError::Split)
     }
 
+    /// Commits an op that changes nothing. Unlike a read, it comes after all that the shard's leader has taken.
+    pub async fn commit_nothing(&self, target: Target<'_>, deadline: Instant) -> Result<Committed, RouteError> {
+        let empty = op::Op { kind: Some(op::op::Kind::AckOutbox(op::AckOutbox::default())) };
+        self.propose(target, empty, deadline).await
+    }
+
     /// Returns the op's outcome if it is refused without being proposed, because the cluster is read-only or the op is
     /// too heavy for a log entry's budget.
     fn refusal(&self, op: &op::Op, call: &EncodedOp) -> Option<Result<Committed, RouteError>> {
@@ -203,14 +209,7 @@ impl Router {
             }
             None => return None,
         };
-        let answer = reject.map(|reject| op::Answer { kind: Some(reject.into()), ..Default::default() });
-        Some(answer.map(|answer| Committed {
-            shard: call.shard,
-            index: 0,
-            time: 0,
-            answer,
-            queries: Default::default(),
-        }))
+        Some(reject.map(|reject| Committed::refused(call.shard, reject)))
     }
 
     async fn commit_at_leader(

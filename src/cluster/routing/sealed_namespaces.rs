@@ -8,8 +8,7 @@ use std::sync::Arc;
 
 use everstep_base::simulation::{self, Safeguard};
 use parking_lot::Mutex;
-use statemachine::state::migration::Stage;
-use statemachine::{op, reject::code, tables, Reject};
+use statemachine::{migration, reject::code, tables, Reject};
 
 use crate::{Committed, Directory, SYSTEM_SHARD};
 
@@ -34,15 +33,14 @@ impl SealedNamespaces {
             Some(true) => "the namespace is sealed for an export to another server".into(),
             None => format!("the leader of shard {shard} cannot read the namespaces"),
         };
-        let answer = op::Answer { kind: Some(Reject::new(code::UNAVAILABLE, text).into()), ..Default::default() };
-        Some(Committed { shard, index: 0, time: 0, answer, queries: Default::default() })
+        Some(Committed::refused(shard, Reject::new(code::UNAVAILABLE, text)))
     }
 
     fn is_sealed(&self, id: &str) -> Option<bool> {
         let (version, mut cached) = (self.directory.row_versions.namespaces_version(), self.cached.lock());
         if cached.as_ref().is_none_or(|(known, _)| *known < version) {
             let all = tables::namespaces(&self.directory.local(SYSTEM_SHARD)?, None, usize::MAX).ok()?;
-            let sealed = all.into_iter().filter(|row| row.migration.is_some_and(|it| it.stage() == Stage::Sealed));
+            let sealed = all.into_iter().filter(migration::is_sealed);
             *cached = Some((version, sealed.map(|row| row.id).collect()));
         }
         cached.as_ref().map(|(_, ids)| ids.contains(id))

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use proto::temporal::api::query::v1::{WorkflowQuery, WorkflowQueryResult};
-use statemachine::op;
+use statemachine::{op, Reject};
 
 /// The shard that stores the namespaces, the nodes and the slot map.
 pub const SYSTEM_SHARD: u32 = 0;
@@ -46,6 +46,14 @@ pub struct Committed {
     pub answer: op::Answer,
     /// Queries to send to the worker with the workflow task that the op started.
     pub queries: Queries,
+}
+
+impl Committed {
+    /// Returns the outcome of an op that was not proposed.
+    pub(super) fn refused(shard: u32, reject: Reject) -> Self {
+        let answer = op::Answer { kind: Some(reject.into()), ..Default::default() };
+        Self { shard, index: 0, time: 0, answer, queries: Queries::default() }
+    }
 }
 
 /// Result of a query that waited for a workflow task.

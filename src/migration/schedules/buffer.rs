@@ -68,11 +68,7 @@ async fn difference(server: &Server, id: &str, schedule: &Schedule) -> Result<Op
         return Ok(None);
     }
     let until = schedule.pause.map_or(schedule.read_at, |pause| pause.time);
-    let handled = if schedule.pause.is_some() {
-        scheduler::handled(server, id, until - LAG_MAX, true).await?
-    } else {
-        Some(now())
-    };
+    let handled = if schedule.pause.is_some() { scheduler::paused_at(server, id, until).await? } else { Some(now()) };
     let after = continues_after(&ScheduleInfo { buffer_size: 1, ..info.clone() }, schedule.taken_until());
     let found = times(server, id, after, handled.unwrap_or(until + LAG_MAX)).await?;
     // Of the times that wait for a workflow to be stopped, only the last one starts.
@@ -131,6 +127,6 @@ pub async fn has_late_actions(server: &Server, id: &str, schedule: &Schedule, cu
     if info.buffer_size == 0 {
         return Ok(false);
     }
-    let until = scheduler::handled(server, id, paused - LAG_MAX, true).await?.unwrap_or(paused + LAG_MAX);
+    let until = scheduler::paused_at(server, id, paused).await?.unwrap_or(paused + LAG_MAX);
     Ok(info.buffer_size > times(server, id, continues_after(&info, paused), until).await?.len() as i64)
 }

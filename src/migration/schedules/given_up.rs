@@ -5,9 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use super::{describe, ids, report_buffer};
 use crate::report::{Problem, Report};
-use crate::{owner, Migration, Server};
+use crate::{owner, Server};
 
 /// The key's value is a JSON array of schedule ids.
 pub const KEY: &str = "everstep-given-up-schedules";
@@ -28,24 +27,6 @@ pub fn named_in(report: &Report) -> BTreeSet<String> {
 
 pub fn value(ids: &BTreeSet<String>) -> String {
     serde_json::Value::from_iter(ids.iter().cloned()).to_string()
-}
-
-/// Reports the schedules of a sealed Everstep source whose waiting actions would not move. This must precede their pause,
-/// which drops backfilled actions without a trace.
-pub async fn before_pause(migration: &Migration) -> anyhow::Result<Report> {
-    let (source, mut report) = (&migration.source, Report::default());
-    let earlier = recorded(&migration.target).await?;
-    for id in ids(source).await? {
-        match describe(source, &id).await? {
-            // An interrupted `finish` has given it up and paused it.
-            Some(schedule) if schedule.pause.is_some() && earlier.contains(&id) => report.problem(problem(&id)),
-            Some(schedule) if schedule.info().buffer_size > 0 => {
-                report_buffer(source, &id, &schedule, &mut report).await?
-            }
-            _ => {}
-        }
-    }
-    Ok(report)
 }
 
 /// Adds the problems of the schedules that a report does not name yet.

@@ -1,51 +1,42 @@
-//! Reads schedules, and pauses them at the source for the cut.
-//!
-//! The note of such a pause holds all that is needed to take it back: how far the schedule had got, and its earlier
-//! note. So nothing is lost if the command is killed.
+//! Reads schedules, pauses them at the source for the cut (`pause`), and resumes them (`resume`).
 
 mod buffer;
+mod change;
 pub mod given_up;
+mod jitter;
+mod note;
+mod pause;
 mod resume;
 mod scheduler;
-mod triggers;
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
-use everstep_base::client::MIGRATION_CLIENT;
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::enums::v1::{ScheduleOverlapPolicy as Policy, WorkflowExecutionStatus as Status};
 use proto::temporal::api::schedule::v1::schedule_action::Action;
-use proto::temporal::api::schedule::v1::{ScheduleInfo, SchedulePatch, SchedulePolicies, ScheduleState};
+use proto::temporal::api::schedule::v1::{ScheduleInfo, SchedulePolicies, ScheduleState};
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use proto::temporal::api::workflowservice::v1::{
     DescribeScheduleRequest, DescribeScheduleResponse, ListScheduleMatchingTimesRequest, ListSchedulesRequest,
-    PatchScheduleRequest,
 };
 use statemachine::schedule::import::continues_after;
+pub use statemachine::schedule::suspend::Pause;
 use statemachine::time::{nanos_of_timestamp, nanos_or_zero, timestamp, MILLISECOND, SECOND};
-use tokio::time::Instant;
 
 pub use self::buffer::{has_late_actions, report_buffer, report_catchup};
+use self::note::Steps;
+pub use self::pause::pause;
 pub use self::resume::resume_all;
 pub use self::scheduler::last_outcome;
 use super::report::{Problem, Report};
 use super::server::{Failed, Server};
-use super::{now, rfc3339, runs, time_of};
-use crate::condition::Condition;
+use super::{now, runs, time_of};
 use crate::version::Version;
 
-const NOTE_PREFIX: &str = "Paused for a migration by everstep. It ran until ";
-const NOTE_TIME: &str = ", and was paused at ";
-const NOTE_SEPARATOR: &str = "; earlier note: ";
-const NOTE_BYTES_MAX: usize = 1000;
 /// How far the source's clock may be behind. Times in this span that have started no workflow are taken again.
 const LAG_MAX: i64 = SECOND;
-/// How long a schedule may take to learn that its workflow has closed, and how often it is asked.
-const REFRESH_MAX: Duration = Duration::from_secs(10);
-const REFRESH_INTERVAL: Duration = Duration::from_millis(250);
-/// How long a request to pause a schedule usually takes at most.
-const PATCH_TIME: i64 = SECOND / 4;
+/// Maximum number of requests that change one schedule, while users change it too.
+const STEPS_MAX: usize = 20;
 const PAGE: i32 = 1000;
 /// The most times of a schedule that a server lists at once.
 const TIMES_MAX: usize = 1000;
@@ -54,44 +45,47 @@ const TIMES_MAX: usize = 1000;
 pub struct Schedule {
     pub described: DescribeScheduleResponse,
     pub pause: Option<Pause>,
+    resumed_after: Option<i64>,
+    counted_until: Option<i64>,
+    /// The state with the migration's changes.
+    stored: ScheduleState,
     /// When the description was asked for.
     read_at: i64,
-}
-
-/// A migration's pause of a schedule.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Pause {
-    /// The schedule has started or skipped all times until then. Later ones may be in its buffer, which a paused schedule
-    /// drops when its running workflow closes.
-    pub taken_until: i64,
-    pub time: i64,
-}
-
-impl Pause {
-    pub fn note(self, earlier: &str) -> String {
-        let [taken_until, time] = [self.taken_until, self.time].map(rfc3339);
-        let note = format!("{NOTE_PREFIX}{taken_until}{NOTE_TIME}{time}{NOTE_SEPARATOR}{earlier}");
-        statemachine::text::truncate(&note, NOTE_BYTES_MAX).to_owned()
-    }
-
-    /// Also returns the earlier note.
-    fn parse(note: &str) -> Option<(Self, &str)> {
-        let (times, earlier) = note.strip_prefix(NOTE_PREFIX)?.split_once(NOTE_SEPARATOR)?;
-        let (taken_until, time) = times.split_once(NOTE_TIME)?;
-        let nanos = |time| chrono::DateTime::parse_from_rfc3339(time).ok()?.timestamp_nanos_opt();
-        Some((Self { taken_until: nanos(taken_until)?, time: nanos(time)? }, earlier))
-    }
 }
 
 impl Schedule {
     fn new(mut described: DescribeScheduleResponse, read_at: i64) -> Self {
         let state = described.schedule.get_or_insert_default().state.get_or_insert_default();
-        let paused = Pause::parse(&state.notes).filter(|_| state.paused).map(|(time, note)| (time, note.to_owned()));
-        let pause = paused.map(|(time, note)| {
-            (state.paused, state.notes) = (false, note);
-            time
-        });
-        Self { described, pause, read_at }
+        let (Steps { pause, resumed_after, counted_until }, own) = Steps::parse(state);
+        let stored = std::mem::replace(state, own);
+        Self { described, pause, resumed_after, counted_until, stored, read_at }
+    }
+
+    /// Returns whether a command has begun to resume the schedule, and has not made up for all its times yet.
+    pub fn is_resuming(&self) -> bool {
+        self.resumed_after.or(self.counted_until).is_some()
+    }
+
+    fn is_paused_by_user(&self) -> bool {
+        self.pause.is_none() && self.stored.paused
+    }
+
+    /// Returns how many actions the limit allows besides the waiting ones.
+    fn actions_left(&self) -> usize {
+        let left = usize::try_from(self.stored.remaining_actions - self.info().buffer_size).unwrap_or_default();
+        if self.stored.limited_actions {
+            left
+        } else {
+            usize::MAX
+        }
+    }
+
+    /// Returns a number that grows by one with each pause, unpause and update, but not with an action. The conflict token is a
+    /// counter, whose byte order depends on the kind of Temporal's scheduler.
+    fn revision(&self) -> Option<i128> {
+        let token = self.described.conflict_token.as_ref().try_into().ok()?;
+        let remaining = if self.stored.limited_actions { self.stored.remaining_actions } else { 0 };
+        Some(i128::from(u64::from_be_bytes(token).min(u64::from_le_bytes(token))) + i128::from(remaining))
     }
 
     /// Returns whether a migration or a user has paused the schedule.
@@ -179,6 +173,17 @@ impl Schedule {
             Policy::Unspecified | Policy::Skip => 0,
             Policy::BufferOne | Policy::CancelOther | Policy::TerminateOther => 1,
             Policy::BufferAll | Policy::AllowAll => usize::MAX,
+        }
+    }
+
+    /// Returns for how many of its times a backfill starts a workflow at most.
+    fn backfilled_times_max(&self) -> usize {
+        let info = self.info();
+        let (is_idle, has_room) = (info.running_workflows.is_empty(), info.buffer_size == 0);
+        match self.policies().overlap_policy() {
+            Policy::Unspecified | Policy::Skip => usize::from(is_idle && has_room),
+            Policy::BufferOne => usize::from(is_idle) + usize::from(has_room),
+            _ => self.waiting_times_max(),
         }
     }
 
@@ -273,62 +278,6 @@ pub async fn add_statuses(server: &Server, schedule: &mut Schedule) -> Result<()
     Ok(())
 }
 
-/// Describes a schedule once it knows how its workflows have ended, if that can pause it. Temporal's schedules learn that
-/// at their next time, or shortly after they were described.
-async fn describe_informed(server: &Server, id: &str) -> Result<Option<Schedule>, Failed> {
-    let until = Instant::now() + REFRESH_MAX;
-    loop {
-        let schedule = describe(server, id).await?;
-        if Instant::now() >= until || !schedule.as_ref().is_some_and(Schedule::may_be_about_to_pause) {
-            return Ok(schedule);
-        }
-        tokio::time::sleep(REFRESH_INTERVAL).await;
-    }
-}
-
-async fn patch(server: &Server, id: &str, patch: SchedulePatch) -> Result<(), Failed> {
-    let (namespace, request_id) = (server.namespace.clone(), uuid::Uuid::new_v4().to_string());
-    let identity = MIGRATION_CLIENT.into();
-    server
-        .find(PatchScheduleRequest { namespace, schedule_id: id.into(), patch: Some(patch), identity, request_id })
-        .await
-        .map(drop)
-}
-
-/// Returns the server for changes to a schedule that the caller has just read. A late one must not replace a user's pause.
-fn unless_paused_by_user(server: &Server, id: &str) -> Server {
-    let id = id.to_owned();
-    server.only_while(Condition::seen(server, move |server| {
-        let id = id.clone();
-        async move {
-            let is_paused = describe(&server, &id).await?.is_some_and(|it| it.pause.is_none() && it.is_paused());
-            anyhow::ensure!(!is_paused, "a user has paused the schedule {id:?} meanwhile: run the command again");
-            Ok(true)
-        }
-    }))
-}
-
-/// Pauses a schedule unless it is paused, and returns it as it is then.
-pub async fn pause(server: &Server, id: &str) -> Result<Option<Schedule>, Failed> {
-    let before = now() - LAG_MAX;
-    match describe_informed(server, id).await? {
-        Some(schedule) if !schedule.is_paused() => {
-            let server = &unless_paused_by_user(server, id);
-            let before = before_delayed(server, id, &schedule, before).await?;
-            let taken_until = remains_after(server, id, &schedule, schedule.info(), before).await?;
-            if server.is_everstep() && now() % SECOND > SECOND - PATCH_TIME {
-                // Everstep does not tell when a pause has arrived, so no time may pass while it is under way.
-                resume::between_times().await;
-            }
-            let pause = Pause { taken_until, time: now() };
-            patch(server, id, SchedulePatch { pause: pause.note(&schedule.state().notes), ..Default::default() })
-                .await?;
-            describe(server, id).await
-        }
-        other => Ok(other),
-    }
-}
-
 /// Returns a time from which a backfill takes all that is due after `time`. It begins by nominal times, so it must begin
 /// before that of a time which jitter still delays.
 async fn before_delayed(server: &Server, id: &str, schedule: &Schedule, time: i64) -> Result<i64, Failed> {
@@ -386,19 +335,4 @@ async fn times(server: &Server, id: &str, after: i64, until: i64) -> Result<Vec<
         end_time: Some(timestamp(until.max(after + MILLISECOND))),
     };
     Ok(server.find(request).await?.unwrap_or_default().start_time.iter().map(nanos_of_timestamp).collect())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_note_holds_the_time_and_the_earlier_note() {
-        let pause = Pause { taken_until: 1_767_225_600_123_456_789, time: 1_767_225_700_000_000_000 };
-        for earlier in ["", "ask Zoë; earlier note: none\n"] {
-            assert_eq!(Pause::parse(&pause.note(earlier)), Some((pause, earlier)));
-        }
-        assert_eq!(Pause::parse("paused by hand"), None);
-        assert!(pause.note(&"é".repeat(1000)).len() <= NOTE_BYTES_MAX);
-    }
 }

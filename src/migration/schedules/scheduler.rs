@@ -6,11 +6,12 @@ use proto::temporal::api::common::v1::{Payloads, WorkflowExecution};
 use proto::temporal::api::enums::v1::{EventType, ScheduleOverlapPolicy as Policy};
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::{HistoryEvent, WorkflowExecutionSignaledEventAttributes as Signaled};
-use proto::temporal::api::schedule::v1::{BackfillRequest, ScheduleInfo, SchedulePatch};
-use proto::temporal::server::api::adminservice::v1::{StartScheduleArgs, WatchWorkflowResponse};
+use proto::temporal::api::schedule::v1::{BackfillRequest, ScheduleInfo, SchedulePatch, ScheduleState};
+use proto::temporal::server::api::adminservice::v1::{FullUpdateRequest, StartScheduleArgs, WatchWorkflowResponse};
 use proto::Message;
-use statemachine::time::SECOND;
+use statemachine::time::{MILLISECOND, SECOND};
 
+use super::{Pause, LAG_MAX};
 use crate::server::Failed;
 use crate::{runs, time_of, Server};
 
@@ -42,7 +43,7 @@ pub async fn may_have_other_actions(
     };
     let since = running.map_or(0, |action| time_of(action.schedule_time));
     let waits = |own: Policy| lets_wait(if own == Policy::Unspecified { policy } else { own });
-    let Some(events) = events_since(source, id, since).await? else { return Ok(true) };
+    let Some(events) = events_since(source, id, since, |_| false).await? else { return Ok(true) };
     let mut changed = since;
     for (time, signal, patch) in events.iter().filter_map(request) {
         let is_own = signal.identity == MIGRATION_CLIENT;
@@ -66,36 +67,111 @@ pub async fn may_have_other_actions(
 
 /// Returns whether a client has triggered or backfilled the schedule after a time.
 pub async fn was_given_actions(server: &Server, id: &str, since: i64) -> Result<bool, Failed> {
-    Ok(readable_since(server, id, since).await?.iter().filter_map(request).any(|(_, signal, patch)| {
+    Ok(readable_since(server, id, since, |_| false).await?.iter().filter_map(request).any(|(_, signal, patch)| {
         signal.identity != MIGRATION_CLIENT
             && (patch.trigger_immediately.is_some() || !patch.backfill_request.is_empty())
     }))
 }
 
-/// Returns when the schedule has handled the migration's latest pause or unpause, which was sent after `since`.
-pub async fn handled(server: &Server, id: &str, since: i64, is_pause: bool) -> Result<Option<i64>, Failed> {
-    let events = readable_since(server, id, since).await?;
-    let is_it = |patch: &SchedulePatch| !if is_pause { &patch.pause } else { &patch.unpause }.is_empty();
-    let sent = events.iter().rposition(|event| {
+/// Returns when the schedule has handled a migration's pause, whose note has the time `noted`.
+pub async fn paused_at(server: &Server, id: &str, noted: i64) -> Result<Option<i64>, Failed> {
+    if server.is_everstep() {
+        return Ok(Some(noted));
+    }
+    Ok(handled(server, id, noted, |patch| !patch.pause.is_empty()).await?.map(|(time, _)| time))
+}
+
+/// Returns when the schedule has handled the migration's latest unpause, which was sent after `since`, and the span that this
+/// has backfilled.
+pub async fn resumption(server: &Server, id: &str, since: i64) -> Result<Option<(i64, Option<(i64, i64)>)>, Failed> {
+    Ok(handled(server, id, since, |patch| !patch.unpause.is_empty()).await?.map(|(time, patch)| {
+        let ends = patch.backfill_request.first().zip(patch.backfill_request.last());
+        (time, ends.map(|(first, last)| (time_of(first.start_time) - MILLISECOND, time_of(last.end_time))))
+    }))
+}
+
+async fn handled(
+    server: &Server,
+    id: &str,
+    since: i64,
+    is_it: fn(&SchedulePatch) -> bool,
+) -> Result<Option<(i64, SchedulePatch)>, Failed> {
+    let is_sent = move |event: &HistoryEvent| {
         request(event).is_some_and(|(_, signal, patch)| signal.identity == MIGRATION_CLIENT && is_it(&patch))
-    });
-    let task = sent.and_then(|at| events[at..].iter().find(|it| it.event_type() == EventType::WorkflowTaskStarted));
-    Ok(task.map(|event| time_of(event.event_time)))
+    };
+    let events = readable_since(server, id, since.saturating_sub(LAG_MAX), is_sent).await?;
+    let Some(at) = events.iter().rposition(is_sent) else { return Ok(None) };
+    // A task that has failed or timed out has changed nothing. The start of a task directly precedes its completion.
+    let is_completed = |pair: &&[HistoryEvent]| pair[1].event_type() == EventType::WorkflowTaskCompleted;
+    let time = events[at..].windows(2).find(is_completed).map(|pair| time_of(pair[0].event_time));
+    Ok(time.zip(request(&events[at]).map(|(.., patch)| patch)))
+}
+
+/// Returns the state that a user has set last, if a migration has replaced it since, and else the default. Returns `None` if the
+/// workflow cannot be read.
+pub async fn last_change_of_user(server: &Server, id: &str) -> Result<Option<ScheduleState>, Failed> {
+    Ok(latest_run(server, id).await?.map(|events| {
+        let mut changes = events.iter().rev().filter_map(change_of_state);
+        let is_replaced = changes.next().is_some_and(|(is_own, _)| is_own);
+        changes.find(|(is_own, _)| is_replaced && !is_own).unwrap_or_default().1
+    }))
+}
+
+/// Returns whether a user's patch has followed the migration's latest. It replaces that if the schedule has not handled it yet.
+pub async fn has_later_patch(server: &Server, id: &str) -> Result<bool, Failed> {
+    let events = latest_run(server, id).await?.unwrap_or_default();
+    let mut patches = events.iter().rev().filter_map(request).filter(|(_, signal, _)| signal.signal_name == "patch");
+    let is_own = |(_, signal, _): (_, &Signaled, _)| signal.identity == MIGRATION_CLIENT;
+    Ok(patches.next().is_some_and(|last| !is_own(last)) && patches.any(is_own))
+}
+
+/// Returns the events of the workflow's latest run, or `None` if it cannot be read.
+async fn latest_run(server: &Server, id: &str) -> Result<Option<Vec<HistoryEvent>>, Failed> {
+    if server.is_everstep() {
+        return Ok(None);
+    }
+    match runs::history(server, &run_of(id, String::new()), i64::MAX).await {
+        Err(failed) if failed.is_about_item() => Ok(None),
+        read => read,
+    }
+}
+
+/// Returns the state that a request sets, and whether that is a migration's. A user's update may pass on such a state.
+fn change_of_state(event: &HistoryEvent) -> Option<(bool, ScheduleState)> {
+    let (_, signal, SchedulePatch { pause, unpause, .. }) = request(event)?;
+    let state = match decode::<FullUpdateRequest>(signal.input.as_ref()) {
+        Some(update) => update.schedule?.state.unwrap_or_default(),
+        None if !unpause.is_empty() => ScheduleState::default(),
+        None if !pause.is_empty() => ScheduleState { paused: true, notes: pause, ..Default::default() },
+        None => return None,
+    };
+    Some((signal.identity == MIGRATION_CLIENT || state.paused && Pause::parse(&state.notes).is_some(), state))
 }
 
 /// Like [`events_since`], but returns no events where the workflow cannot be read.
-async fn readable_since(server: &Server, id: &str, since: i64) -> Result<Vec<HistoryEvent>, Failed> {
+async fn readable_since(
+    server: &Server,
+    id: &str,
+    since: i64,
+    is_enough: impl Fn(&HistoryEvent) -> bool,
+) -> Result<Vec<HistoryEvent>, Failed> {
     if server.is_everstep() {
         return Ok(Vec::new());
     }
-    match events_since(server, id, since).await {
+    match events_since(server, id, since, is_enough).await {
         Err(failed) if failed.is_about_item() => Ok(Vec::new()),
         read => Ok(read?.unwrap_or_default()),
     }
 }
 
-/// Returns the workflow's events after a time, or `None` if they span too many runs.
-async fn events_since(server: &Server, id: &str, since: i64) -> Result<Option<Vec<HistoryEvent>>, Failed> {
+/// Returns the workflow's events after a time, or `None` if they span too many runs. Reads no further back than the run
+/// with an event that is enough.
+async fn events_since(
+    server: &Server,
+    id: &str,
+    since: i64,
+    is_enough: impl Fn(&HistoryEvent) -> bool,
+) -> Result<Option<Vec<HistoryEvent>>, Failed> {
     let (mut events, mut run_id) = (Vec::new(), String::new());
     for _ in 0..RUNS_MAX {
         let mut history = runs::history(server, &run_of(id, run_id), i64::MAX).await?.unwrap_or_default();
@@ -104,8 +180,9 @@ async fn events_since(server: &Server, id: &str, since: i64) -> Result<Option<Ve
             Some(Attributes::WorkflowExecutionStartedEventAttributes(a)) => a.continued_execution_run_id.clone(),
             _ => String::new(),
         };
+        let is_complete = run_id.is_empty() || history.iter().any(&is_enough);
         events.splice(..0, history);
-        if run_id.is_empty() {
+        if is_complete {
             return Ok(Some(events));
         }
     }

@@ -29,7 +29,6 @@ use crate::lists::Pages;
 use crate::progress::Progress;
 use crate::references::References;
 use crate::report::{Problem, Report};
-use crate::schedules::given_up;
 use crate::server::Server;
 use crate::settings::{self, Names};
 use crate::turn::Turn;
@@ -129,9 +128,10 @@ async fn hand_over(
     let turn = Turn::take(&claimed.source).await?;
     turn.await_interrupted().await;
     let prepared = async {
-        // Nothing can use a sealed source, but requests that were under way may end after `began`.
-        let quiet_since = if migration.source.is_everstep() { now() + SEALING_TIME.as_nanos() as i64 } else { began };
         let guarded = migration.through(turn.server.clone(), claimed.target.clone());
+        // Workers and clients may use an Everstep source until its seal is in force.
+        let quiet_since =
+            if migration.source.is_everstep() { seal(&guarded, epoch, concessions).await? } else { began };
         let copier = copier(&guarded, Some(&claim), Some(quiet_since)).await?;
         let may_finish = prepare(&copier, &turn, concessions, report).await?;
         ensure!(turn.lasts().await?, "another command has taken the migration over");
@@ -175,10 +175,10 @@ async fn prepare(
     let (source, target) = (&migration.source, &migration.target);
     let mut watch =
         (!source.is_everstep()).then(|| Watch::new(source, copier.quiet_since.unwrap_or_default(), concessions));
-    let (mut before_pause, mut is_marked) = (Report::default(), false);
+    let mut is_marked = false;
     let quiet_until = Instant::now() + QUIET_TIME;
+    rewind::remove_lost(copier, copier.checked_until(), report).await?;
     if let Some(watch) = &mut watch {
-        rewind::remove_lost(copier, copier.checked_until(), report).await?;
         turn.begin().await;
         match owner::record_successor(migration, epoch).await {
             Err(failed) if failed.is_not_offered() => {
@@ -192,14 +192,6 @@ async fn prepare(
         // A long wait is left until the pass has shown which activities would time out in it.
         watch.probe(&queues).await?;
         sleep_until(quiet_until).await;
-    } else {
-        seal(copier, concessions, report).await?;
-        before_pause = given_up::before_pause(migration).await?;
-        if before_pause.problem_count > 0 && !concessions.leave_refused {
-            given_up::add_to(report, before_pause.problems);
-            return Ok(false);
-        }
-        record(migration, &before_pause, None).await?;
     }
     let mut found = last_pass(copier, report).await?;
     if let Some(watch) = &mut watch {
@@ -215,7 +207,6 @@ async fn prepare(
         }
         watch.require_no_overlap(&found.queues.activities)?;
     }
-    given_up::add_to(report, before_pause.problems);
     let Found { mut names, queues, refused_closed, .. } = found;
     settings::copy_search_attributes(migration, &names, report).await?;
     namespace::copy_deployments(copier, &mut names, report).await?;
@@ -243,12 +234,11 @@ async fn prepare(
     Ok(may_finish)
 }
 
-/// Seals an Everstep source, and waits until what was under way there has arrived.
-async fn seal(copier: &Arc<Copier>, concessions: Concessions, report: &mut Report) -> anyhow::Result<()> {
-    let source = &copier.migration.source;
-    owner::seal_for_cluster(&copier.migration, copier.epoch.unwrap_or_default()).await?;
-    let rewound = rewind::remove_lost(copier, copier.checked_until(), report);
-    tokio::try_join!(rewound, durable::await_seal(source, concessions)).map(drop)
+/// Seals an Everstep source, and waits until what was under way there has arrived. Returns the time then.
+async fn seal(migration: &Migration, epoch: i64, concessions: Concessions) -> anyhow::Result<i64> {
+    owner::seal_for_cluster(migration, epoch).await?;
+    durable::await_seal(&migration.source, concessions).await?;
+    Ok(now())
 }
 
 /// Fails if Temporal has lost events that were copied, or what this command has written, because it does not tell of a restore.

@@ -30,7 +30,7 @@ pub async fn copy_schedules(
     let attributes =
         &settings::search_attributes(&copier.migration.source).await?.unwrap_or_else(|| names.attributes.clone());
     let copied = futures::stream::iter(&ids)
-        .map(|id| async move { Ok::<_, Failed>((id, copy_schedule(copier, id, attributes).await?)) });
+        .map(|id| async move { anyhow::Ok((id, copy_schedule(copier, id, attributes).await?)) });
     let (mut copied, mut started) = (copied.buffer_unordered(runs::CONCURRENCY), Vec::new());
     report.counts.insert("schedules", 0);
     while let Some((id, copied)) = copied.try_next().await? {
@@ -73,7 +73,7 @@ async fn copy_schedule(
     copier: &Copier,
     id: &str,
     attributes: &BTreeMap<String, i32>,
-) -> Result<Result<Option<Sent>, String>, Failed> {
+) -> anyhow::Result<Result<Option<Sent>, String>> {
     let (source, is_cut) = (&copier.migration.source, copier.quiet_since.is_some());
     let copied = async {
         let read = if is_cut { schedules::pause(source, id).await? } else { schedules::describe(source, id).await? };
@@ -103,11 +103,14 @@ async fn copy_schedule(
             };
             copier.migration.target.call(trial).await?;
         }
-        Ok::<_, Failed>(Some(Sent { schedule, lacks_outcome }))
+        anyhow::Ok(Some(Sent { schedule, lacks_outcome }))
     };
     let copied = match copied.await {
-        Err(failed) if failed.is_about_item() => Err(failed.status.message().to_owned()),
-        copied => Ok(copied?),
+        Ok(sent) => Ok(sent),
+        Err(error) => match error.downcast_ref::<Failed>().filter(|failed| failed.is_about_item()) {
+            Some(failed) => Err(failed.status.message().to_owned()),
+            None => return Err(error),
+        },
     };
     if !matches!(copied, Ok(Some(_))) {
         refusal(copier.send(Item::RemovedSchedule(RemoveSchedule { schedule_id: id.into() })).await)?;

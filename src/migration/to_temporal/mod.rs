@@ -371,8 +371,10 @@ async fn prepare(
     deployments::register_versions(migration, report).await?;
     durable::require_for_seal(source, concessions).await?;
     owner::seal(source, successor, false).await?;
-    if !pause_schedules(migration, concessions, report).await? {
-        return Ok(None);
+    for id in schedules::ids(source).await? {
+        if let Some(schedule) = schedules::pause(source, &id).await? {
+            trial::report_waiting_actions(source, &id, &schedule, report).await?;
+        }
     }
     durable::await_seal(source, concessions).await?;
     // Settings and search attributes may have changed until the seal.
@@ -415,23 +417,6 @@ async fn prepare(
     );
     record(migration, CUT_KEY, cut).await?;
     Ok(Some(cut))
-}
-
-/// Pauses the schedules, and reports those whose waiting actions do not move. Returns false, without having paused any, if
-/// the pause itself could drop actions that the operator has not given up.
-async fn pause_schedules(migration: &Migration, concessions: Concessions, report: &mut Report) -> anyhow::Result<bool> {
-    let (source, before) = (&migration.source, given_up::before_pause(migration).await?);
-    let may_pause = before.problem_count == 0 || concessions.leave_refused;
-    if may_pause {
-        record_given_up(migration, &before).await?;
-        for id in schedules::ids(source).await? {
-            if let Some(schedule) = schedules::pause(source, &id).await? {
-                trial::report_waiting_actions(source, &id, &schedule, report).await?;
-            }
-        }
-    }
-    given_up::add_to(report, before.problems);
-    Ok(may_pause)
 }
 
 /// Records the schedules that a report names at the target, in place of those of an earlier `finish`.

@@ -156,6 +156,13 @@ async fn compare_schedules(
             Some(copy) if phase != Phase::Copying && copy.pause.is_some() && !copy.state().paused => {
                 report.problem(Problem::new("schedule", &id, "the migration has left it paused at the target"));
             }
+            Some(copy) if copy.is_resuming() => {
+                report.problem(Problem::new(
+                    "schedule",
+                    &id,
+                    "the migration has not made up for all its times at the target",
+                ));
+            }
             Some(_) if given_up.contains(&id) => report.problem(given_up::problem(&id)),
             Some(_) if matches!(phase, Phase::Finished(cut) if schedules::has_late_actions(source, &id, &original, cut).await?) =>
             {

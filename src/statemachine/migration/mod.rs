@@ -29,7 +29,8 @@ use crate::limits::Limits;
 use crate::op::{answer, Done, Proposal, TimeAndSeed};
 use crate::op_metadata::Purpose;
 use crate::reject::{code, Decided, Stop};
-use crate::state::NamespaceHere;
+use crate::state::migration::Stage;
+use crate::state::{Namespace, NamespaceHere};
 use crate::system::calls::once;
 use crate::{checked, schedule, tables, Context, Format, MemoryKv, Reject, Rule, Txn};
 
@@ -102,6 +103,10 @@ fn admit_copy(ctx: &mut Context<'_, '_>, op: checked::Migration<'_>) -> Decided<
         Some(here) if !here.import_finished => Ok(()),
         _ => Err(not_importing(&op.namespace.name).into()),
     }
+}
+
+pub fn is_sealed(namespace: &Namespace) -> bool {
+    namespace.migration.is_some_and(|migration| migration.stage() == Stage::Sealed)
 }
 
 pub fn not_importing(namespace: &str) -> Reject {

@@ -255,6 +255,8 @@ fn of_schedule(kind: &schedule::op::Kind) -> Option<Subject> {
         Kind::Update(op) => schedule(&op.namespace, &op.request.as_ref()?.schedule_id),
         Kind::Patch(op) => schedule(&op.namespace, &op.request.as_ref()?.schedule_id),
         Kind::Delete(op) => schedule(&op.namespace, &op.schedule_id),
+        Kind::Suspend(op) => schedule(&op.namespace, &op.schedule_id),
+        Kind::Resume(op) => schedule(&op.namespace, &op.schedule_id),
         Kind::Start(message) => workflow(&message.namespace, &message.request.as_ref()?.workflow_id),
         Kind::Stop(message) => workflow(&message.namespace, &message.workflow_id),
         Kind::Ask(message) => Some(subject(SubjectKind::Workflow, &message.namespace_id, &message.workflow_id)),

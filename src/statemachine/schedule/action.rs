@@ -2,7 +2,9 @@
 
 use chrono::{DateTime, SecondsFormat, Utc};
 use proto::everstep::schedule::v1::op::Kind;
-use proto::everstep::schedule::v1::{Action, ActionRef, Ask, Op, ReportClose, ReportStart, Start, Stop, WaitingStart};
+use proto::everstep::schedule::v1::{
+    Action, ActionRef, Ask, Op, ReportClose, ReportStart, Start, Stop, Suspension, WaitingStart,
+};
 use proto::temporal::api::enums::v1::{
     IndexedValueType as Type, WorkflowExecutionStatus as Status, WorkflowIdReusePolicy as Reuse,
 };
@@ -222,7 +224,12 @@ fn pause_on_failure(ctx: &mut Context<'_, '_>, schedule: &mut Schedule, report: 
         Status::TimedOut => format!("paused due to workflow timeout: {workflow_id}"),
         _ => return Ok(()),
     };
-    if schedule.policies().pause_on_failure && !schedule.is_paused() {
+    if !schedule.policies().pause_on_failure {
+        return Ok(());
+    }
+    if let Some(suspension) = schedule.row.suspension.as_mut().filter(|suspension| !suspension.paused) {
+        *suspension = Suspension { paused: true, notes };
+    } else if !schedule.is_paused() {
         schedule.state().paused = true;
         schedule.state().notes = notes;
         schedule.row.conflict_token += 1;

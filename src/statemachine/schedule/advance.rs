@@ -19,7 +19,7 @@ pub fn advance(ctx: &mut Context<'_, '_>, mut schedule: Schedule) -> Decided<()>
     if schedule.is_deleted() {
         return schedule.remove(ctx);
     }
-    if schedule.row.dormant {
+    if schedule.row.dormant || schedule.row.suspension.is_some() {
         schedule.store(ctx, 0);
         return Ok(());
     }

@@ -26,6 +26,7 @@ mod overlap;
 mod patch;
 mod search;
 pub mod spec;
+pub mod suspend;
 mod update;
 pub mod workflow;
 
@@ -45,14 +46,19 @@ pub const WAITING_MAX: usize = 1000;
 pub const RECENT_MAX: usize = 10;
 /// Maximum number of backfills in progress. A patch with more is refused.
 pub const BACKFILLS_MAX: usize = 100;
+/// Maximum size of the note that a patch sets (Temporal: ScheduleNotesSizeLimit).
+pub const NOTES_BYTES_MAX: usize = 1000;
 
-/// Applies a client's request to create, update, patch or delete a schedule.
+/// Applies a client's request to create, update, patch, delete, suspend or resume a schedule.
 pub fn decide(ctx: &mut Context<'_, '_>, op: &Op) -> Decided<answer::Kind> {
     match &op.kind {
         Some(Kind::Create(op)) => create::decide(ctx, op.try_into()?),
         Some(Kind::Update(op)) => update::decide(ctx, op.try_into()?),
         Some(Kind::Patch(op)) => patch::decide(ctx, op.try_into()?),
         Some(Kind::Delete(op)) => delete::decide(ctx, op.try_into()?),
+        Some(Kind::Suspend(_) | Kind::Resume(_)) if !ctx.has(Rule::SuspendedSchedules) => Err(unknown().into()),
+        Some(Kind::Suspend(op)) => suspend::suspend(ctx, op.try_into()?),
+        Some(Kind::Resume(op)) => suspend::resume(ctx, op.try_into()?),
         Some(Kind::Start(_) | Kind::Stop(_) | Kind::Ask(_) | Kind::ReportStart(_) | Kind::ReportClose(_)) => {
             Err(Reject::invalid_argument("this operation can only be delivered from an outbox").into())
         }
@@ -71,7 +77,8 @@ pub fn deliver(ctx: &mut Context<'_, '_>, message: &Op) -> Decided<()> {
         Some(Kind::Ask(message)) => workflow::report_again(ctx, message),
         Some(Kind::ReportStart(message)) => action::started(ctx, message),
         Some(Kind::ReportClose(message)) => action::closed(ctx, message),
-        Some(Kind::Create(_) | Kind::Update(_) | Kind::Patch(_) | Kind::Delete(_)) | None => Err(unknown().into()),
+        Some(Kind::Create(_) | Kind::Update(_) | Kind::Patch(_) | Kind::Delete(_)) => Err(unknown().into()),
+        Some(Kind::Suspend(_) | Kind::Resume(_)) | None => Err(unknown().into()),
     }
 }
 

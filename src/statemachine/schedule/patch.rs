@@ -55,6 +55,7 @@ fn set_paused(ctx: &mut Context<'_, '_>, schedule: &mut Schedule, paused: bool, 
     if schedule.is_paused() && !paused {
         due::resume(ctx, schedule)?;
     }
+    schedule.row.suspension = None;
     notes.clone_into(&mut schedule.state().notes);
     schedule.state().paused = paused;
     schedule.row.conflict_token += 1;

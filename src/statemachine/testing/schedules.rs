@@ -5,13 +5,14 @@
 //!     run-timeout=5s pause-on-failure keep-id trigger request=r
 //! schedule update s every=60s token=1      schedule trigger s policy=ALLOW_ALL        schedule backfill s from=-60s to=0s
 //! schedule pause s why      schedule unpause s why      schedule delete s      schedule show s
+//! schedule suspend s      schedule resume s      schedule update s every=60s same-state
 //! schedule trigger s pause=why after=60s      changes two things with one call, which comes before the tick
 //! schedule create s cron=0_9_*_*_* zone=Europe/Berlin
 //! time-zones 2026a Europe/Berlin=CET-1        stores a time zone database, with each zone's rule in POSIX form
 //! ```
 //! Times are relative to the current time. A schedule starts the workflow `w` of type `T` on the queue `q`.
 
-use proto::everstep::schedule::v1::{answer, op::Kind, Answer, Create, Delete, Op, Patch, Update};
+use proto::everstep::schedule::v1::{answer, op::Kind, Answer, Create, Delete, Op, Patch, Resume, Suspend, Update};
 use proto::temporal::api::common::v1::{Payload, Payloads, WorkflowType};
 use proto::temporal::api::enums::v1::{ScheduleOverlapPolicy, WorkflowExecutionStatus as Status};
 use proto::temporal::api::schedule::v1::schedule_action::Action;
@@ -63,9 +64,14 @@ pub(super) fn step(script: &mut Script, verb: &str, words: &Words<'_>) -> bool {
         }
         "update" => {
             let token = words.get("token", "").parse::<i64>().ok();
+            let mut definition = definition(words);
+            if words.has("same-state") {
+                let stored = Schedule::load(&script.harness.kv, &script.harness.namespace.id, schedule_id);
+                definition.state = stored.ok().map(|mut stored| stored.state().clone());
+            }
             let request = UpdateScheduleRequest {
                 schedule_id: schedule_id.into(),
-                schedule: Some(definition(words)),
+                schedule: Some(definition),
                 conflict_token: token.map(|token| token.to_be_bytes().to_vec()).unwrap_or_default().into(),
                 request_id,
                 ..Default::default()
@@ -73,6 +79,10 @@ pub(super) fn step(script: &mut Script, verb: &str, words: &Words<'_>) -> bool {
             Kind::Update(Update { namespace, request: Some(request) })
         }
         "delete" => Kind::Delete(Delete { namespace, schedule_id: schedule_id.into(), id: uuid(script, schedule_id) }),
+        "suspend" => {
+            Kind::Suspend(Suspend { namespace, schedule_id: schedule_id.into(), taken_until: script.harness.now })
+        }
+        "resume" => Kind::Resume(Resume { namespace, schedule_id: schedule_id.into() }),
         change => {
             let patch = Some(patch(change, words, script.harness.now));
             let request =

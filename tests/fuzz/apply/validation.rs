@@ -17,7 +17,7 @@ use proto::temporal::api::schedule::v1::Schedule;
 use proto::temporal::api::workflowservice::v1::{StartWorkflowExecutionRequest, UpdateWorkflowExecutionRequest};
 use statemachine::op::op::Kind;
 use statemachine::op::{CompleteWorkflowTask, NamespaceMetadata, UpdateWithStart};
-use statemachine::{Format, Reject};
+use statemachine::{Format, Reject, Rule};
 
 use super::world::World;
 
@@ -236,6 +236,7 @@ fn of_schedule(kind: &mut schedule::v1::op::Kind, metadata: &NamespaceMetadata, 
             validate::schedule::patch(request.patch.as_ref()).and(request_id(&request.request_id))
         }
         Kind::Delete(_) => Ok(()),
+        Kind::Suspend(_) | Kind::Resume(_) => require(format.has(Rule::SuspendedSchedules)),
         Kind::Start(_) | Kind::Stop(_) | Kind::ReportStart(_) | Kind::ReportClose(_) | Kind::Ask(_) => require(false),
     }
 }

@@ -1,5 +1,6 @@
 //! Every schedule has an id row and stays within its limits. At most one of its non-overlapping workflows runs at a
-//! time. A schedule with work left has a deadline or waits for a workflow's report, so no schedule is stuck.
+//! time. A schedule with work left has a deadline or waits for a workflow's report, so no schedule is stuck
+//! unless an export has suspended it.
 
 use std::collections::BTreeMap;
 
@@ -34,6 +35,9 @@ fn of_schedule(row: &Schedule) -> Checked {
     require(alone <= 1, NAME, || fails("workflows overlap"))?;
 
     let state = row.schedule.as_ref().and_then(|schedule| schedule.state.clone()).unwrap_or_default();
+    if row.suspension.is_some() {
+        return require(state.paused && row.wake_time == 0, NAME, || fails("it is suspended, but not at rest"));
+    }
     let wakes = row.wake_time != 0 || row.actions.iter().any(is_starting);
     let has_work = !row.waiting.is_empty() || !row.backfills.is_empty();
     require(!has_work || wakes || alone == 1, NAME, || fails("actions wait for nothing"))?;

@@ -131,6 +131,7 @@ kinds! {
     CreateSchedule 2 Schedules since Schedules => schedules::create,
     UpdateSchedule 2 Schedules since Schedules => schedules::update,
     PatchSchedule 4 Schedules since Schedules => schedules::patch,
+    SuspendSchedule 1 Schedules since SuspendedSchedules => schedules::suspend_or_resume,
     DeleteSchedule 1 Schedules since Schedules => schedules::delete,
     StartBatch 1 Batches since BatchOperations => batches::start,
     StopBatch 1 Batches since BatchOperations => batches::stop,

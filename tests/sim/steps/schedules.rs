@@ -1,6 +1,6 @@
-//! Clients, which create, update, trigger, backfill, pause and delete schedules.
+//! Clients, which create, update, trigger, backfill, pause, suspend and delete schedules.
 
-use proto::everstep::schedule::v1::{op::Kind, Create, Delete, Op, Patch, Update};
+use proto::everstep::schedule::v1::{op::Kind, Create, Delete, Op, Patch, Resume, Suspend, Update};
 use proto::temporal::api::enums::v1::ScheduleOverlapPolicy as Overlap;
 use proto::temporal::api::schedule::v1::{
     schedule_action::Action, BackfillRequest, Schedule, ScheduleAction, SchedulePatch, SchedulePolicies, ScheduleState,
@@ -152,6 +152,18 @@ fn any_patch(draw: &mut Draw<'_>) -> SchedulePatch {
         pause: draw.maybe(15, |draw| draw.short_text("paused")).unwrap_or_default(),
         unpause: draw.maybe(35, |draw| draw.short_text("unpaused")).unwrap_or_default(),
     }
+}
+
+pub fn suspend_or_resume(world: &mut World, random: &mut Random) -> Checked {
+    let target = Target::draw(world, random, List::Schedules)?;
+    let (namespace, schedule_id) = (target.metadata(), target.id.clone());
+    let suspend = Suspend { namespace: namespace.clone(), schedule_id: schedule_id.clone(), taken_until: 0 };
+    let is_paused = stored(world, &target)?.is_some_and(|found| found.is_paused());
+    let kind = match is_paused == random.one_of([true, true, false]) {
+        true => Kind::Resume(Resume { namespace, schedule_id }),
+        false => Kind::Suspend(suspend),
+    };
+    call(world, random, &target, kind).map(drop)
 }
 
 pub fn delete(world: &mut World, random: &mut Random) -> Checked {

@@ -13,6 +13,7 @@ use futures::{stream, StreamExt};
 use maud::html;
 use proto::temporal::api::schedule::v1::{ScheduleListInfo, SchedulePatch};
 use proto::temporal::api::workflowservice::v1::{ListSchedulesRequest, PatchScheduleRequest};
+use statemachine::schedule::NOTES_BYTES_MAX;
 use statemachine::text::truncate;
 use tonic::Status;
 
@@ -31,8 +32,6 @@ const PAUSED_SELECTED: &str = "[Paused]";
 /// Notes for a resumed schedule that has no earlier notes to restore. The API needs a non-empty text to resume a
 /// schedule.
 const RESUMED: &str = "Resumed in the web UI";
-/// The server's size limit for a schedule's notes.
-const NOTES_BYTES_MAX: usize = 1000;
 /// Maximum number of schedules that one form submission changes, and the number of concurrent requests for them.
 const CHANGED_MAX: usize = 2000;
 const CHANGED_TOGETHER: usize = 16;

@@ -1,0 +1,87 @@
+//! The time of a schedule on Temporal that jitter is delaying when its pause ends.
+//!
+//! Temporal takes that time only if it is among the few next times that its scheduler has cached. A short backfill that reaches
+//! until the end of the pause leaves it there. After a long or a delayed one, only the schedule's actions show what became of it.
+
+use std::time::Duration;
+
+use statemachine::time::SECOND;
+use tokio::time::sleep;
+
+use super::{before_delayed, describe, times, Schedule, LAG_MAX};
+use crate::server::{Failed, Server};
+use crate::{now, rfc3339, time_of};
+
+/// Temporal works a backfill off in parts of so many times.
+const BACKFILLED_AT_ONCE: usize = 10;
+/// Longest wait for a schedule's next time, and how often the schedule is asked meanwhile.
+const WAIT_MAX: i64 = 60 * SECOND;
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+pub enum Fate {
+    Taken,
+    Skipped(i64),
+    Unknown(i64),
+}
+
+/// Returns when the time is due that jitter delays at `time`, if there is one.
+async fn delayed_at(server: &Server, id: &str, schedule: &Schedule, time: i64) -> Result<Option<i64>, Failed> {
+    if schedule.jitter() <= 0 {
+        return Ok(None);
+    }
+    let (from, latest) = (before_delayed(server, id, schedule, time).await?, time.saturating_add(schedule.jitter()));
+    let (all, later) = (times(server, id, from, latest).await?, times(server, id, time, latest).await?);
+    Ok(all.into_iter().find(|due| *due > time && !later.contains(due)))
+}
+
+async fn is_short(server: &Server, id: &str, after: i64, until: i64) -> Result<bool, Failed> {
+    Ok(times(server, id, after, until).await?.len() < BACKFILLED_AT_ONCE)
+}
+
+/// Lets a long pause go on until jitter delays no time. That is at most a tenth more. Returns whether it has waited.
+pub async fn await_gap(server: &Server, id: &str, schedule: &Schedule) -> Result<bool, Failed> {
+    let Some(pause) = schedule.pause.filter(|_| !schedule.state().paused) else { return Ok(false) };
+    let Some(due) = delayed_at(server, id, schedule, now()).await? else { return Ok(false) };
+    if is_short(server, id, pause.taken_until, now()).await? {
+        return Ok(false);
+    }
+    if due - now() > WAIT_MAX {
+        eprintln!("waiting until {}, when the next time of the schedule {id:?} is due", rfc3339(due));
+    }
+    sleep(Duration::from_nanos((due - now()).max(0).unsigned_abs())).await;
+    Ok(true)
+}
+
+/// Finds out what became of the time that jitter has delayed when a pause `ended`, with a backfill of the span `backfilled`.
+pub async fn fate(
+    server: &Server,
+    id: &str,
+    schedule: &Schedule,
+    ended: i64,
+    backfilled: Option<(i64, i64)>,
+) -> Result<Fate, Failed> {
+    let Some(due) = delayed_at(server, id, schedule, ended).await?.filter(|_| schedule.actions_left() > 0) else {
+        return Ok(Fate::Taken);
+    };
+    if let Some((after, until)) = backfilled {
+        let from = before_delayed(server, id, schedule, until).await?;
+        if is_short(server, id, after, until).await? && times(server, id, from, ended).await?.is_empty() {
+            return Ok(Fate::Taken);
+        }
+    }
+    // Temporal may take it late, together with the next one.
+    let next = times(server, id, due, now() + WAIT_MAX).await?.first().copied();
+    while let Some(latest) = describe(server, id).await? {
+        let info = latest.info();
+        if info.recent_actions.iter().any(|action| time_of(action.schedule_time) == due) {
+            break;
+        }
+        let Some(next) = next else { return Ok(Fate::Unknown(due)) };
+        if latest.read_at > next + LAG_MAX {
+            let would_show = info.recent_actions.first().is_none_or(|oldest| time_of(oldest.actual_time) < due);
+            return Ok(if would_show && info.buffer_size == 0 { Fate::Skipped(due) } else { Fate::Unknown(due) });
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(Fate::Taken)
+}

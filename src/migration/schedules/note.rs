@@ -1,0 +1,69 @@
+//! How far a migration has got with pausing and resuming a schedule. That is kept in front of the schedule's own note, so the
+//! request that takes a step also records it, and a command that is killed leaves nothing half done.
+
+use proto::temporal::api::schedule::v1::ScheduleState;
+use statemachine::schedule::suspend::{Pause, NOTE_SEPARATOR};
+use statemachine::schedule::NOTES_BYTES_MAX;
+use statemachine::text::truncate;
+
+use crate::rfc3339;
+
+const RESUMED: &str = "Being resumed by everstep, which has made up for the times until ";
+const COUNTED: &str = "Counted until ";
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Steps {
+    pub pause: Option<Pause>,
+    /// The pause has ended. The server has skipped the times from this one until it has handled that request.
+    pub resumed_after: Option<i64>,
+    /// The missed times until this one are deducted from the remaining actions, but not backfilled yet.
+    pub counted_until: Option<i64>,
+}
+
+impl Steps {
+    /// Also returns the state that the schedule would have without the migration.
+    pub fn parse(state: &ScheduleState) -> (Self, ScheduleState) {
+        let outer = match state.paused {
+            true => Pause::parse(&state.notes).map(|(pause, rest)| (Some(pause), None, rest)),
+            false => unwrap(RESUMED, &state.notes).map(|(after, rest)| (None, Some(after), rest)),
+        };
+        let Some((pause, resumed_after, rest)) = outer else { return (Self::default(), state.clone()) };
+        let (counted_until, notes) = unwrap(COUNTED, rest).map_or((None, rest), |(until, rest)| (Some(until), rest));
+        let own = ScheduleState { paused: false, notes: notes.into(), ..state.clone() };
+        (Self { pause, resumed_after, counted_until }, own)
+    }
+
+    pub fn note(self, own: &str) -> String {
+        let note = wrap(RESUMED, self.resumed_after, wrap(COUNTED, self.counted_until, own.into()));
+        self.pause.map_or_else(|| truncate(&note, NOTES_BYTES_MAX).into(), |pause| pause.note(&note))
+    }
+}
+
+fn wrap(prefix: &str, time: Option<i64>, note: String) -> String {
+    time.map(|time| format!("{prefix}{}{NOTE_SEPARATOR}{note}", rfc3339(time))).unwrap_or(note)
+}
+
+fn unwrap<'n>(prefix: &str, note: &'n str) -> Option<(i64, &'n str)> {
+    let (time, rest) = note.strip_prefix(prefix)?.split_once(NOTE_SEPARATOR)?;
+    Some((chrono::DateTime::parse_from_rfc3339(time).ok()?.timestamp_nanos_opt()?, rest))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_note_holds_each_step_and_the_schedules_own_note() {
+        let state = |paused, notes: &str| ScheduleState { paused, notes: notes.into(), ..Default::default() };
+        let paused = Steps { pause: Some(Pause { taken_until: 1, time: 2 }), ..Default::default() };
+        let resumed = Steps { resumed_after: Some(3), ..Default::default() };
+        for (steps, counted_until) in [(paused, None), (paused, Some(4)), (resumed, None), (resumed, Some(4))] {
+            let steps = Steps { counted_until, ..steps };
+            let stored = state(steps.pause.is_some(), &steps.note("ask Zoë"));
+            assert_eq!(Steps::parse(&stored), (steps, state(false, "ask Zoë")));
+            assert!(steps.note(&"é".repeat(1000)).len() <= NOTES_BYTES_MAX);
+            let toggled_by_user = state(!stored.paused, &stored.notes);
+            assert_eq!(Steps::parse(&toggled_by_user), (Steps::default(), toggled_by_user));
+        }
+    }
+}

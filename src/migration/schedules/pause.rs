@@ -1,0 +1,58 @@
+//! Pauses the schedules of a source for the cut.
+
+use std::time::Duration;
+
+use anyhow::bail;
+use proto::everstep::migration_service::v1::SuspendScheduleRequest;
+use proto::temporal::api::schedule::v1::SchedulePatch;
+use tokio::time::{sleep, Instant};
+
+use super::{before_delayed, change, describe, remains_after, resume, Pause, Schedule, LAG_MAX, STEPS_MAX};
+use crate::now;
+use crate::server::{Failed, Server};
+
+/// How long a schedule may take to learn that its workflow has closed, and how often it is asked.
+const REFRESH_MAX: Duration = Duration::from_secs(10);
+const REFRESH_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Pauses a schedule unless it is paused, and returns it as it is then.
+pub async fn pause(server: &Server, id: &str) -> anyhow::Result<Option<Schedule>> {
+    for _ in 0..STEPS_MAX {
+        let before = now() - LAG_MAX;
+        let Some(schedule) = describe_informed(server, id).await? else { return Ok(None) };
+        if schedule.is_resuming() {
+            resume::resume(server, id).await?;
+            continue;
+        }
+        if schedule.is_paused() {
+            return change::restore_pause(server, id, schedule).await;
+        }
+        let before = before_delayed(server, id, &schedule, before).await?;
+        let taken_until = remains_after(server, id, &schedule, schedule.info(), before).await?;
+        let paused = if server.is_everstep() {
+            let (namespace, schedule_id) = (server.namespace.clone(), id.into());
+            server.find(SuspendScheduleRequest { namespace, schedule_id, taken_until }).await?;
+            describe(server, id).await?
+        } else {
+            let pause = Pause { taken_until, time: now() }.note(&schedule.state().notes);
+            change::patch(server, id, &schedule, SchedulePatch { pause, ..Default::default() }).await?
+        };
+        if paused.as_ref().is_none_or(Schedule::is_paused) {
+            return Ok(paused);
+        }
+    }
+    bail!("the schedule {id:?} keeps changing, and is not paused: run the command again")
+}
+
+/// Describes a schedule once it knows how its workflows have ended, if that can pause it. Temporal's schedules learn that
+/// at their next time, or shortly after they were described.
+async fn describe_informed(server: &Server, id: &str) -> Result<Option<Schedule>, Failed> {
+    let until = Instant::now() + REFRESH_MAX;
+    loop {
+        let schedule = describe(server, id).await?;
+        if Instant::now() >= until || !schedule.as_ref().is_some_and(Schedule::may_be_about_to_pause) {
+            return Ok(schedule);
+        }
+        sleep(REFRESH_INTERVAL).await;
+    }
+}

@@ -1,0 +1,37 @@
+"""A relay that lets a command stall at one of its requests."""
+
+import threading
+
+import grpc
+from older import Relay
+from servers import PATIENCE
+
+
+class Held(Relay):
+    """Stalls at a method until it is released: holds its requests back, holds its answers back, or refuses it.
+
+    With "late", it passes a request on even if its caller has given up.
+    """
+
+    def __init__(self, temporal, method, stall="request", containing=b""):
+        super().__init__(temporal)
+        self.method, self.stall, self.containing = method, stall, containing
+        self.has_arrived, self.is_released, self.has_passed = (threading.Event() for _ in range(3))
+
+    def __exit__(self, *error):
+        self.is_released.set()
+        super().__exit__(*error)
+
+    def relay(self, path, request, call):
+        if not path.endswith(self.method) or self.containing not in request or self.is_released.is_set():
+            return super().relay(path, request, call)
+        answer = super().relay(path, request, call) if self.stall == "answer" else None
+        self.time_remaining = call.time_remaining()
+        self.has_arrived.set()
+        if self.stall == "refusal":
+            call.abort(grpc.StatusCode.UNAVAILABLE, "the link is down")
+        self.is_released.wait(PATIENCE)
+        if self.stall == "late":
+            answer = self.channel.unary_unary(path)(request)
+            self.has_passed.set()
+        return super().relay(path, request, call) if answer is None else answer

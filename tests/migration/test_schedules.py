@@ -1,0 +1,213 @@
+"""A command's request to a schedule is delayed, or crosses a user's. The cases mostly wait, so they run at once."""
+
+import asyncio
+import concurrent.futures
+import contextlib
+import itertools
+from datetime import UTC, datetime, timedelta
+
+from held import Held
+from servers import PATIENCE, Commands, Everstep, Temporal, eventually
+from temporalio import client as sdk
+from temporalio.client import Client
+
+EVERY = timedelta(seconds=2)
+FINISH, UNDO = ["import finish"], ["import undo", "--yes"]
+FIRST_PATCH, LAST_PATCH = b"Being resumed", b"Resumed by everstep"
+
+
+class Case:
+    """A namespace with a schedule whose workflows may overlap and soon end, so that a repeated time shows."""
+
+    def __init__(self, source, target, temporal, namespace):
+        self.source, self.target, self.temporal, self.namespace = source, target, temporal, namespace
+        self.commands = Commands(target, source, namespace)
+
+    async def create(self, jitter=None, limit=0):
+        self.client = await Client.connect(self.source.address, namespace=self.namespace)
+        action = sdk.ScheduleActionStartWorkflow("Job", id="job", task_queue="jobs", run_timeout=timedelta(seconds=1))
+        spec = sdk.ScheduleSpec(intervals=[sdk.ScheduleIntervalSpec(EVERY)], jitter=jitter)
+        policy = sdk.SchedulePolicy(overlap=sdk.ScheduleOverlapPolicy.ALLOW_ALL)
+        state = sdk.ScheduleState(limited_actions=limit > 0, remaining_actions=limit)
+        self.schedule = await self.client.create_schedule("job", sdk.Schedule(action, spec, policy, state))
+        await eventually(self.times)
+
+    async def times(self):
+        runs = self.client.list_workflows("WorkflowType = 'Job'")
+        return sorted([datetime.fromisoformat(run.id.removeprefix("job-")) async for run in runs])
+
+    async def state(self):
+        return (await self.schedule.describe()).schedule.state
+
+    @contextlib.asynccontextmanager
+    async def stalled(self, step, *where):
+        with Held(self.source, *where) as relay:
+            process = await Commands(self.target, relay, self.namespace).start(*step)
+            assert await asyncio.to_thread(relay.has_arrived.wait, PATIENCE)
+            yield relay, process
+
+    @contextlib.asynccontextmanager
+    async def killed(self, step, method, containing=b""):
+        """Kills a command while a request of it is under way, which arrives after the block."""
+        async with self.stalled(step, method, "late", containing) as (relay, process):
+            process.kill()
+            await process.communicate()
+            yield
+            relay.is_released.set()
+            assert await asyncio.to_thread(relay.has_passed.wait, PATIENCE)
+
+    async def pause(self, method="PatchSchedule", **options):
+        await self.create(**options)
+        async with self.killed(FINISH, method):
+            pass
+
+    async def assert_each_time_has_run_once(self, count=None):
+        since = datetime.now(UTC)
+
+        async def has_caught_up():
+            times = await self.times()
+            return (len(times) >= count if count else times[-1] > since + EVERY) and times
+
+        times = await eventually(has_caught_up)
+        assert {later - earlier for earlier, later in itertools.pairwise(times)} == {EVERY}
+        assert count in (None, (await self.schedule.describe()).info.num_actions)
+
+
+async def resume_late_and_again(case, method, containing):
+    async with case.killed(UNDO, method, containing):
+        await asyncio.sleep(5)
+    await case.commands.run(*UNDO)
+
+
+async def a_delayed_resumption_skips_no_time(case):
+    await case.pause()
+    await resume_late_and_again(case, "PatchSchedule", FIRST_PATCH)
+    await case.assert_each_time_has_run_once()
+    assert (await case.state()).note == LAST_PATCH.decode()
+
+
+async def a_delayed_resumption_skips_no_time_with_jitter(case):
+    await case.pause(jitter=EVERY)
+    await resume_late_and_again(case, "PatchSchedule", FIRST_PATCH)
+    await case.assert_each_time_has_run_once()
+
+
+async def a_long_pause_skips_no_time_with_jitter(case):
+    await case.pause(jitter=EVERY)
+    await asyncio.sleep(20)
+    await case.commands.run(*UNDO)
+    await case.assert_each_time_has_run_once()
+
+
+async def an_export_skips_no_time_with_jitter(case):
+    await case.create(jitter=EVERY)
+    await Commands(case.source, case.temporal, case.namespace).run("export finish")
+    case.client = await Client.connect(case.temporal.address, namespace=case.namespace)
+    await case.assert_each_time_has_run_once()
+
+
+async def a_delayed_resumption_keeps_to_a_limit(case):
+    await case.pause(limit=30)
+    await resume_late_and_again(case, "PatchSchedule", FIRST_PATCH)
+    await case.assert_each_time_has_run_once(30)
+    assert (await case.state()).remaining_actions == 0
+
+
+async def a_delayed_resumption_on_everstep_skips_no_time(case):
+    await case.pause("SuspendSchedule", jitter=EVERY)
+    await resume_late_and_again(case, "ResumeSchedule", b"")
+    await case.assert_each_time_has_run_once()
+    assert (await case.state()).note is None
+
+
+async def a_request_that_comes_after_the_next_command_repeats_no_time(case):
+    await case.pause()
+    async with case.killed(UNDO, "PatchSchedule", FIRST_PATCH):
+        await case.commands.run(*UNDO)
+    await case.assert_each_time_has_run_once()
+
+
+async def a_finish_completes_an_interrupted_resumption(case):
+    await case.pause()
+    async with case.killed(["import undo", "--force", "--yes"], "PatchSchedule", FIRST_PATCH):
+        await asyncio.sleep(5)
+    await case.commands.run(*FINISH)
+    case.client = await Client.connect(case.target.address, namespace=case.namespace)
+    await case.assert_each_time_has_run_once()
+
+
+async def a_users_pause_that_crosses_finish_moves_along(case):
+    await case.create()
+    async with case.stalled(FINISH, "PatchSchedule") as (relay, finish):
+        await case.schedule.pause(note="stop")
+        relay.is_released.set()
+        errors = (await finish.communicate())[1]
+        assert finish.returncode == 0, errors
+    target = await Client.connect(case.target.address, namespace=case.namespace)
+    for state in (await case.state(), (await target.get_schedule_handle("job").describe()).schedule.state):
+        assert (state.paused, state.note) == (True, "stop")
+
+
+async def a_users_pause_that_crosses_a_killed_undo_is_repeated(case):
+    await case.pause()
+    async with case.killed(UNDO, "PatchSchedule", LAST_PATCH):
+        await case.schedule.pause(note="stop")
+    await case.commands.run(*UNDO)
+    assert await case.state() == sdk.ScheduleState("stop", paused=True)
+
+
+async def a_users_pause_outlasts_a_repeated_request(case):
+    await case.pause()
+    async with case.stalled(UNDO, "PatchSchedule", "refusal") as (relay, undo):
+        await case.schedule.pause(note="stop")
+        await asyncio.sleep(1)  # For so long, a check is reused.
+        relay.is_released.set()
+        await undo.communicate()
+    assert (await case.state()).paused
+
+
+async def a_users_update_outlasts_the_count_of_missed_times(case):
+    def rename(it):
+        it.description.schedule.action.workflow = "New"
+        return sdk.ScheduleUpdate(it.description.schedule)
+
+    await case.pause(limit=1000)
+    async with case.stalled(UNDO, "UpdateSchedule") as (relay, undo):
+        await case.schedule.update(rename)
+        relay.is_released.set()
+        await undo.communicate()
+    updated = (await case.schedule.describe()).schedule
+    assert (undo.returncode, updated.action.workflow, updated.state.paused) == (0, "New", False)
+
+
+def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path):
+    on_temporal = [
+        a_delayed_resumption_skips_no_time,
+        a_delayed_resumption_skips_no_time_with_jitter,
+        a_long_pause_skips_no_time_with_jitter,
+        a_delayed_resumption_keeps_to_a_limit,
+        a_request_that_comes_after_the_next_command_repeats_no_time,
+        a_finish_completes_an_interrupted_resumption,
+        a_users_pause_that_crosses_finish_moves_along,
+        a_users_pause_that_crosses_a_killed_undo_is_repeated,
+        a_users_pause_outlasts_a_repeated_request,
+        a_users_update_outlasts_the_count_of_missed_times,
+    ]
+    on_everstep = [a_delayed_resumption_on_everstep_skips_no_time, an_export_skips_no_time_with_jitter]
+
+    def namespaces(cases):
+        return [flag for case in cases for flag in ("--namespace", case.__name__)]
+
+    async def run_at_once():
+        asyncio.get_running_loop().set_default_executor(concurrent.futures.ThreadPoolExecutor(32))
+        async with asyncio.TaskGroup() as group:
+            for source, cases in ((temporal, on_temporal), (everstep, on_everstep)):
+                for case in cases:
+                    group.create_task(case(Case(source, target, temporal, case.__name__)))
+
+    with (
+        Temporal(tmp_path / "temporal", *namespaces(on_temporal), can_import=True) as temporal,
+        Everstep(tmp_path / "source", *namespaces(on_everstep)) as everstep,
+        Everstep(tmp_path / "target") as target,
+    ):
+        asyncio.run(run_at_once())
