@@ -34,11 +34,12 @@ fn every(seconds: i64) -> Option<Schedule> {
     })
 }
 
+/// Creates a schedule whose own next time is in the year 2069, so that only triggers start workflows.
 async fn create(client: &mut Client, schedule_id: &str) {
     let request = CreateScheduleRequest {
         namespace: "default".into(),
         schedule_id: schedule_id.into(),
-        schedule: every(3600),
+        schedule: every(100 * 365 * 24 * 3600),
         request_id: schedule_id.into(),
         ..Default::default()
     };
