@@ -1,6 +1,10 @@
 //! A connection to one namespace of a server with Temporal's API. Requests keep to a rate, and are repeated while the
 //! server is unavailable or limits them.
 
+mod everstep;
+mod failed;
+mod rpcs;
+
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::atomic::Ordering::Relaxed;
@@ -9,25 +13,19 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::{anyhow, Context};
-use everstep_base::client::{ApiChannel, ApiConnector, CLUSTER_HEADER, MIGRATION_CLIENT, OTHER_CLUSTER, TIME_HEADER};
+use everstep_base::client::{ApiChannel, ApiConnector, CLUSTER_HEADER, MIGRATION_CLIENT, TIME_HEADER};
 use everstep_base::rate_limit::Pacer;
 use parking_lot::Mutex;
-use prost::Name;
-use proto::everstep::archive::v1 as archive;
-use proto::everstep::migration::v1::op::Kind;
-use proto::everstep::migration::v1::{CopiedRun, Op};
-use proto::everstep::migration_service::v1 as own;
-use proto::temporal::api::common::v1::{Callback, WorkflowExecution};
-use proto::temporal::api::operatorservice::v1 as operator;
 use proto::temporal::api::workflowservice::v1 as api;
-use proto::temporal::server::api::adminservice::v1 as admin;
-use proto::Message;
-use statemachine::{concurrency, state, Rule};
+use statemachine::Rule;
 use tokio::time::{sleep, timeout, Instant};
 use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::Endpoint;
 use tonic::{Code, Request, Status};
 
+use self::failed::is_too_large;
+pub use self::failed::Failed;
+pub use self::rpcs::Rpc;
 use crate::condition::{Condition, LIFETIME};
 use crate::version::Version;
 
@@ -43,152 +41,11 @@ const INTERNAL_ATTEMPTS: u32 = 4;
 /// Shortest time between two notes that the server is being waited for.
 const NOTE_INTERVAL: Duration = Duration::from_secs(5);
 const RESPONSE_BYTES_MAX: usize = 128 << 20;
-const READS_OF_ITEMS: &[&str] = &[
-    "DescribeActivityExecution",
-    "DescribeBatchOperation",
-    "DescribeNexusOperationExecution",
-    "DescribeSchedule",
-    "DescribeWorkflowExecution",
-    "GetWorkflowExecutionHistory",
-];
 /// How the names of the RPCs begin that change nothing.
 const READ_PREFIXES: &[&str] = &["Count", "Describe", "Get", "List", "Query"];
 /// Those of the changes that would do harm if they came late. An Everstep target refuses a late `Import` by itself.
 const URGENT_PREFIXES: &[&str] = &["ChangeMigration", "Create", "Patch", "Resume", "Suspend", "Update"];
 pub const LIST_PAGE: i32 = 1000;
-
-/// The request of a unary RPC, whose name is the request's without `Request`.
-pub trait Rpc: Message + Name + Clone + 'static {
-    const SERVICE: &'static str;
-    type Response: Message + Default + 'static;
-}
-
-macro_rules! rpcs {
-    ($module:ident::$service:ident: $($request:ident -> $response:ident,)*) => {$(
-        impl Rpc for $module::$request {
-            const SERVICE: &'static str = $module::$service::SERVICE_NAME;
-            type Response = $module::$response;
-        }
-    )*};
-}
-
-rpcs! { api::workflow_service_server:
-    CountWorkflowExecutionsRequest -> CountWorkflowExecutionsResponse,
-    CreateScheduleRequest -> CreateScheduleResponse,
-    DescribeActivityExecutionRequest -> DescribeActivityExecutionResponse,
-    DescribeBatchOperationRequest -> DescribeBatchOperationResponse,
-    DescribeNamespaceRequest -> DescribeNamespaceResponse,
-    DescribeNexusOperationExecutionRequest -> DescribeNexusOperationExecutionResponse,
-    DescribeScheduleRequest -> DescribeScheduleResponse,
-    DescribeTaskQueueRequest -> DescribeTaskQueueResponse,
-    DescribeWorkerDeploymentRequest -> DescribeWorkerDeploymentResponse,
-    DescribeWorkerDeploymentVersionRequest -> DescribeWorkerDeploymentVersionResponse,
-    DescribeWorkflowExecutionRequest -> DescribeWorkflowExecutionResponse,
-    GetSystemInfoRequest -> GetSystemInfoResponse,
-    GetWorkerBuildIdCompatibilityRequest -> GetWorkerBuildIdCompatibilityResponse,
-    GetWorkerVersioningRulesRequest -> GetWorkerVersioningRulesResponse,
-    GetWorkflowExecutionHistoryRequest -> GetWorkflowExecutionHistoryResponse,
-    ListActivityExecutionsRequest -> ListActivityExecutionsResponse,
-    ListBatchOperationsRequest -> ListBatchOperationsResponse,
-    ListClosedWorkflowExecutionsRequest -> ListClosedWorkflowExecutionsResponse,
-    ListNexusOperationExecutionsRequest -> ListNexusOperationExecutionsResponse,
-    ListOpenWorkflowExecutionsRequest -> ListOpenWorkflowExecutionsResponse,
-    ListScheduleMatchingTimesRequest -> ListScheduleMatchingTimesResponse,
-    ListSchedulesRequest -> ListSchedulesResponse,
-    ListWorkerDeploymentsRequest -> ListWorkerDeploymentsResponse,
-    ListWorkflowExecutionsRequest -> ListWorkflowExecutionsResponse,
-    ListWorkflowRulesRequest -> ListWorkflowRulesResponse,
-    PatchScheduleRequest -> PatchScheduleResponse,
-    PollActivityTaskQueueRequest -> PollActivityTaskQueueResponse,
-    QueryWorkflowRequest -> QueryWorkflowResponse,
-    RegisterNamespaceRequest -> RegisterNamespaceResponse,
-    RequestCancelWorkflowExecutionRequest -> RequestCancelWorkflowExecutionResponse,
-    ResetStickyTaskQueueRequest -> ResetStickyTaskQueueResponse,
-    SetWorkerDeploymentCurrentVersionRequest -> SetWorkerDeploymentCurrentVersionResponse,
-    SetWorkerDeploymentRampingVersionRequest -> SetWorkerDeploymentRampingVersionResponse,
-    TerminateWorkflowExecutionRequest -> TerminateWorkflowExecutionResponse,
-    UpdateNamespaceRequest -> UpdateNamespaceResponse,
-    UpdateScheduleRequest -> UpdateScheduleResponse,
-    UpdateTaskQueueConfigRequest -> UpdateTaskQueueConfigResponse,
-}
-rpcs! { operator::operator_service_server:
-    AddSearchAttributesRequest -> AddSearchAttributesResponse,
-    CreateNexusEndpointRequest -> CreateNexusEndpointResponse,
-    DeleteNamespaceRequest -> DeleteNamespaceResponse,
-    ListNexusEndpointsRequest -> ListNexusEndpointsResponse,
-    ListSearchAttributesRequest -> ListSearchAttributesResponse,
-}
-rpcs! { admin::admin_service_server:
-    DescribeMutableStateRequest -> DescribeMutableStateResponse,
-    ImportWorkflowExecutionRequest -> ImportWorkflowExecutionResponse,
-}
-rpcs! { concurrency::concurrency_service_server:
-    DescribeConcurrencyRequest -> DescribeConcurrencyResponse,
-    UpdateConcurrencyRequest -> UpdateConcurrencyResponse,
-}
-rpcs! { own::migration_service_server:
-    ChangeMigrationRequest -> ChangeMigrationResponse,
-    GetCopiesRequest -> GetCopiesResponse,
-    GetMigrationRequest -> GetMigrationResponse,
-    GetStandaloneRequest -> GetStandaloneResponse,
-    ImportRequest -> ImportResponse,
-    ResumeScheduleRequest -> ResumeScheduleResponse,
-    SuspendScheduleRequest -> SuspendScheduleResponse,
-}
-
-rpcs! { archive::archive_service_server:
-    FlushArchiveRequest -> FlushArchiveResponse,
-}
-
-/// A request that has failed for good.
-#[derive(Debug, thiserror::Error)]
-#[error("{method} at {address}: {}", text(status))]
-pub struct Failed {
-    address: String,
-    method: &'static str,
-    pub status: Status,
-}
-
-fn text(status: &Status) -> String {
-    match std::error::Error::source(status) {
-        Some(cause) => std::iter::successors(Some(cause), |cause| cause.source()).last().unwrap_or(cause).to_string(),
-        None => format!("{} ({:?})", status.message(), status.code()),
-    }
-}
-
-impl Failed {
-    /// Returns whether the run, schedule or deployment that the request names does not exist, although its namespace does.
-    pub fn is_missing(&self) -> bool {
-        self.status.code() == Code::NotFound && !self.status.message().starts_with("Namespace ")
-    }
-
-    /// Returns whether the server lacks the feature, or keeps it from this caller.
-    pub fn is_not_offered(&self) -> bool {
-        matches!(self.status.code(), Code::Unimplemented | Code::PermissionDenied)
-    }
-
-    /// Returns whether the failure concerns this request's item alone, so that the others can go on.
-    pub fn is_about_item(&self) -> bool {
-        use Code::{AlreadyExists, DataLoss, Internal, InvalidArgument, OutOfRange, Unimplemented};
-        matches!(self.status.code(), InvalidArgument | AlreadyExists | OutOfRange | Unimplemented | Internal | DataLoss)
-            || is_too_large(&self.status)
-            || (READS_OF_ITEMS.contains(&self.method)
-                && (self.is_failed_precondition() || self.status.code() == Code::PermissionDenied))
-    }
-
-    /// Returns whether this request's precondition has failed, and not that of the whole command.
-    pub fn is_failed_precondition(&self) -> bool {
-        self.status.code() == Code::FailedPrecondition && self.status.message() != OTHER_CLUSTER
-    }
-
-    pub fn with_status(self, status: Status) -> Self {
-        Self { status, ..self }
-    }
-}
-
-fn is_too_large(status: &Status) -> bool {
-    status.code() == Code::ResourceExhausted && status.message().contains("larger than max")
-}
 
 /// Clones share the connection and its rate.
 #[derive(Clone)]
@@ -448,98 +305,5 @@ impl Server {
             Err(failed) if failed.is_not_offered() && failed.status.message() != "Request unauthorized." => Ok(None),
             Err(failed) => Err(failed).context("a migration needs the cluster's admin role, and data format 3"),
         }
-    }
-
-    // ---- Everstep only ----
-
-    pub async fn signal_request_ids(&self, run: &WorkflowExecution) -> Result<Vec<String>, Failed> {
-        let request =
-            own::GetCopiesRequest { namespace: self.namespace.clone(), runs: vec![run.clone()], with_signals: true };
-        Ok(self.call(request).await?.signal_request_ids)
-    }
-
-    pub async fn migration(&self) -> Result<own::GetMigrationResponse, Failed> {
-        self.call(own::GetMigrationRequest { namespace: self.namespace.clone(), ..Default::default() }).await
-    }
-
-    /// Returns the UUID of an Everstep cluster that has answered. Version 0.3.0 does not tell.
-    pub fn cluster(&self) -> Option<&str> {
-        self.cluster.get()?.to_str().ok()
-    }
-
-    /// Returns when a shard last lost entries. Version 0.3.0 does not tell, so that may have been just now.
-    pub async fn may_have_lost_at(&self) -> Result<i64, Failed> {
-        Ok(self.migration().await?.lost_at.unwrap_or(i64::MAX))
-    }
-
-    /// Returns the nodes and the backup that may lack the namespace's row, after a short wait. Version 0.3.0 does not tell.
-    pub async fn lacking(&self) -> Result<Option<Vec<String>>, Failed> {
-        let namespace = self.namespace.clone();
-        let answer =
-            self.call(own::GetMigrationRequest { namespace, with_lacking: true, ..Default::default() }).await?;
-        Ok(answer.lost_at.map(|_| answer.lacking))
-    }
-
-    /// Returns the messages between workflows that have not arrived, after a short wait.
-    pub async fn waiting_messages(&self) -> Result<own::WaitingMessages, Failed> {
-        let request =
-            own::GetMigrationRequest { namespace: self.namespace.clone(), with_messages: true, ..Default::default() };
-        Ok(self.call(request).await?.messages.unwrap_or_default())
-    }
-
-    /// Returns the task queues that have settings.
-    pub async fn configured_queues(&self) -> Result<Vec<String>, Failed> {
-        let namespace = self.namespace.clone();
-        Ok(self.call(own::GetMigrationRequest { namespace, with_queues: true, ..Default::default() }).await?.queues)
-    }
-
-    /// Fails unless the server may deliver these callbacks.
-    pub async fn check_callbacks(&self, callbacks: Vec<Callback>) -> Result<(), Failed> {
-        if callbacks.is_empty() {
-            return Ok(());
-        }
-        self.call(own::GetMigrationRequest { namespace: self.namespace.clone(), callbacks, ..Default::default() })
-            .await
-            .map(drop)
-    }
-
-    /// Changes the stage of the namespace's migration, and returns the namespace.
-    pub async fn change_migration(&self, kind: Kind) -> Result<state::Namespace, Failed> {
-        let epoch = self.migration().await?.namespace.map_or(0, |namespace| namespace.import_epoch);
-        self.change_import(epoch, kind).await
-    }
-
-    /// Like [`Self::change_migration`], but only for the import with this epoch.
-    pub async fn change_import(&self, epoch: i64, kind: Kind) -> Result<state::Namespace, Failed> {
-        let op = Some(Op { namespace: None, epoch, kind: Some(kind) });
-        Ok(self
-            .call(own::ChangeMigrationRequest { namespace: self.namespace.clone(), op, ..Default::default() })
-            .await?
-            .namespace
-            .unwrap_or_default())
-    }
-
-    /// Fails unless `claim` is still the import's.
-    pub async fn import(&self, epoch: i64, claim: u64, item: own::import_request::Item) -> Result<(), Failed> {
-        self.call(own::ImportRequest { namespace: self.namespace.clone(), epoch, claim: Some(claim), item: Some(item) })
-            .await
-            .map(drop)
-    }
-
-    /// Returns what the server has of each run.
-    pub async fn copies(&self, runs: &[WorkflowExecution]) -> Result<Vec<CopiedRun>, Failed> {
-        let mut copies = Vec::new();
-        for runs in runs.chunks(LIST_PAGE as usize) {
-            copies.extend(
-                self.call(own::GetCopiesRequest {
-                    namespace: self.namespace.clone(),
-                    runs: runs.to_vec(),
-                    with_signals: false,
-                })
-                .await?
-                .runs,
-            );
-        }
-        Ok(copies)
     }
 }

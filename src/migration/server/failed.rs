@@ -1,0 +1,63 @@
+//! The error of a request, and what it means for the migration.
+
+use everstep_base::client::OTHER_CLUSTER;
+use tonic::{Code, Status};
+
+const READS_OF_ITEMS: &[&str] = &[
+    "DescribeActivityExecution",
+    "DescribeBatchOperation",
+    "DescribeNexusOperationExecution",
+    "DescribeSchedule",
+    "DescribeWorkflowExecution",
+    "GetWorkflowExecutionHistory",
+];
+
+/// A request that has failed for good.
+#[derive(Debug, thiserror::Error)]
+#[error("{method} at {address}: {}", text(status))]
+pub struct Failed {
+    pub(super) address: String,
+    pub(super) method: &'static str,
+    pub status: Status,
+}
+
+fn text(status: &Status) -> String {
+    match std::error::Error::source(status) {
+        Some(cause) => std::iter::successors(Some(cause), |cause| cause.source()).last().unwrap_or(cause).to_string(),
+        None => format!("{} ({:?})", status.message(), status.code()),
+    }
+}
+
+impl Failed {
+    /// Returns whether the run, schedule or deployment that the request names does not exist, although its namespace does.
+    pub fn is_missing(&self) -> bool {
+        self.status.code() == Code::NotFound && !self.status.message().starts_with("Namespace ")
+    }
+
+    /// Returns whether the server lacks the feature, or keeps it from this caller.
+    pub fn is_not_offered(&self) -> bool {
+        matches!(self.status.code(), Code::Unimplemented | Code::PermissionDenied)
+    }
+
+    /// Returns whether the failure concerns this request's item alone, so that the others can go on.
+    pub fn is_about_item(&self) -> bool {
+        use Code::{AlreadyExists, DataLoss, Internal, InvalidArgument, OutOfRange, Unimplemented};
+        matches!(self.status.code(), InvalidArgument | AlreadyExists | OutOfRange | Unimplemented | Internal | DataLoss)
+            || is_too_large(&self.status)
+            || (READS_OF_ITEMS.contains(&self.method)
+                && (self.is_failed_precondition() || self.status.code() == Code::PermissionDenied))
+    }
+
+    /// Returns whether this request's precondition has failed, and not that of the whole command.
+    pub fn is_failed_precondition(&self) -> bool {
+        self.status.code() == Code::FailedPrecondition && self.status.message() != OTHER_CLUSTER
+    }
+
+    pub fn with_status(self, status: Status) -> Self {
+        Self { status, ..self }
+    }
+}
+
+pub(super) fn is_too_large(status: &Status) -> bool {
+    status.code() == Code::ResourceExhausted && status.message().contains("larger than max")
+}
