@@ -109,7 +109,10 @@ class Release:
         return self.run(EVERSTEP, *arguments, *flags, **options)
 
     def await_whole(self, *node_ids):
-        """Waits until the rollout is complete and the cluster has exactly these members, each in its place."""
+        """Waits until the rollout is complete and the cluster has exactly these members, each in its place.
+
+        Returns the status that has shown this. A later one may catch a new cluster as it places its shards.
+        """
 
         def is_rolled_out():
             statefulset = self.get("apps:statefulsets/orders")
@@ -125,9 +128,9 @@ class Release:
             status = json.loads(done.stdout)
             members = {node["id"]: node["member"] for node in status["nodes"]}
             placed = all(s["settled"] and len(s["voters"]) >= min(3, len(node_ids)) for s in status["shards"])
-            return placed and members == dict.fromkeys(node_ids, "active")
+            return placed and members == dict.fromkeys(node_ids, "active") and status
 
-        until(f"the cluster is whole with the nodes {node_ids}", lambda: is_rolled_out() and is_whole())
+        return until(f"the cluster is whole with the nodes {node_ids}", lambda: is_rolled_out() and is_whole())
 
     def await_replacement(self, old, new):
         """Waits until the node `new` has the place of `old`. Returns whether the lost volume has raised an alarm."""

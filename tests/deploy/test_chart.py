@@ -275,23 +275,17 @@ def test_values_that_would_do_nothing_are_refused_and_settings_reach_the_nodes(r
         release.helm("template", succeeds=False, **typo)
     release.helm("template", init=False, restore={"storage": "/backups/orders"})
     release.helm("install", nodes=1, config='data_shards = 1\n[log]\nlevel = "info"')
-    release.await_whole(1)
-    assert len(json.loads(release.everstep("cluster", "status", "--json").stdout)["shards"]) == 2
+    assert len(release.await_whole(1)["shards"]) == 2
 
 
 def test_pods_learn_their_locations_from_labels_or_values(release):
-    def status():
-        return json.loads(release.everstep("cluster", "status", "--json").stdout)
-
     release.helm("template", succeeds=False, locations=["eu.a"])
     release.helm("install", podLabels={"topology.kubernetes.io/region": "eu", "topology.kubernetes.io/zone": "a"})
-    release.await_whole(1, 2, 3)
-    assert [node["location"] for node in status()["nodes"]] == ["eu.a"] * 3
+    assert [node["location"] for node in release.await_whole(1, 2, 3)["nodes"]] == ["eu.a"] * 3
     before = release.ready()
     release.upgrade(locations=["eu.a", "eu.b", "eu.c"], requireSpread=["region"])
     until("all pods are new", lambda: all(release.ready().get(pod) not in (None, before[pod]) for pod in PODS))
-    release.await_whole(1, 2, 3)
-    assert status()["survives"] == ["node", "zone"]
+    assert release.await_whole(1, 2, 3)["survives"] == ["node", "zone"]
     spread = release.pods()["orders-0"]["spec"]["topologySpreadConstraints"]
     assert [rule["whenUnsatisfiable"] for rule in spread] == ["DoNotSchedule", "ScheduleAnyway"]
 
