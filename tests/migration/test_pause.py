@@ -404,10 +404,10 @@ async def give_up_a_backfill(source, commands, *flags):
     schedule = await create_schedule(source, "backfilled", Overlap.BUFFER_ALL, timedelta(days=3000))
     await schedule.backfill(sdk.ScheduleBackfill(datetime(2000, 1, 1, tzinfo=UTC), datetime(2020, 1, 1, tzinfo=UTC)))
     await create_schedule(source, "whole", Overlap.BUFFER_ALL, timedelta(days=3000))
-    (problem,) = (await commands.run("export finish", *flags, code=1))["problems"]
-    assert problem["id"] == "backfilled" and await waiting(schedule) == 3
+    refused = await commands.run("export finish", *flags, code=1)
+    assert await waiting(schedule) == 3
     finished = await commands.run("export finish", "--leave-refused", *flags)
-    return [finished, await commands.run("export verify", code=1)]
+    return [refused, finished, await commands.run("export verify", code=1)]
 
 
 async def what_temporal_does_not_get_is_named(source, commands):

@@ -5,18 +5,21 @@
 
 use std::time::Duration;
 
-use statemachine::time::SECOND;
+use proto::temporal::api::common::v1::WorkflowExecution;
+use statemachine::time::{HOUR, SECOND};
 use tokio::time::sleep;
 
 use super::{before_delayed, describe, times, Schedule, LAG_MAX};
 use crate::server::{Failed, Server};
-use crate::{now, rfc3339, time_of};
+use crate::{now, rfc3339, runs, time_of};
 
 /// Temporal works a backfill off in parts of so many times.
 const BACKFILLED_AT_ONCE: usize = 10;
 /// Longest wait for a schedule's next time, and how often the schedule is asked meanwhile.
 const WAIT_MAX: i64 = 60 * SECOND;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How long Temporal keeps a closed workflow at least.
+const RETENTION_MIN: i64 = HOUR;
 
 pub enum Fate {
     Taken,
@@ -70,18 +73,38 @@ pub async fn fate(
         }
     }
     // Temporal may take it late, together with the next one.
-    let next = times(server, id, due, now() + WAIT_MAX).await?.first().copied();
+    let until = now() + WAIT_MAX;
+    let next = times(server, id, due, until - LAG_MAX).await?.first().copied();
+    let run = workflow_of(server, id, schedule, due).await?;
     while let Some(latest) = describe(server, id).await? {
-        let info = latest.info();
-        if info.recent_actions.iter().any(|action| time_of(action.schedule_time) == due) {
+        if latest.has_started(due) || runs::describe(server, &run).await?.is_some() {
             break;
         }
-        let Some(next) = next else { return Ok(Fate::Unknown(due)) };
-        if latest.read_at > next + LAG_MAX {
-            let would_show = info.recent_actions.first().is_none_or(|oldest| time_of(oldest.actual_time) < due);
-            return Ok(if would_show && info.buffer_size == 0 { Fate::Skipped(due) } else { Fate::Unknown(due) });
+        // Actions start in order.
+        let is_overtaken = next.is_some_and(|next| latest.has_started(next))
+            || latest.info().recent_actions.iter().filter(|action| time_of(action.schedule_time) > due).count() > 1;
+        let would_show = !latest.policies().keep_original_workflow_id && latest.read_at < due + RETENTION_MIN;
+        if is_overtaken && would_show {
+            return Ok(Fate::Skipped(due));
+        }
+        if next.is_none() || now() > until {
+            return Ok(Fate::Unknown(due));
         }
         sleep(POLL_INTERVAL).await;
     }
     Ok(Fate::Taken)
+}
+
+/// Returns the workflow of a time. Its id has the nominal time, a whole second, and a list has the time only if it begins before that.
+async fn workflow_of(server: &Server, id: &str, schedule: &Schedule, due: i64) -> Result<WorkflowExecution, Failed> {
+    let (mut before, mut nominal) = (due.saturating_sub(schedule.jitter()).max(0) / SECOND - 1, due / SECOND);
+    while nominal - before > 1 {
+        let middle = before + (nominal - before) / 2;
+        match times(server, id, middle * SECOND, due).await?.is_empty() {
+            true => nominal = middle,
+            false => before = middle,
+        }
+    }
+    let prefix = schedule.workflow().map_or("", |workflow| &workflow.workflow_id);
+    Ok(WorkflowExecution { workflow_id: format!("{prefix}-{}", rfc3339(nominal * SECOND)), run_id: String::new() })
 }

@@ -15,7 +15,7 @@ use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::enums::v1::{ScheduleOverlapPolicy as Policy, WorkflowExecutionStatus as Status};
 use proto::temporal::api::schedule::v1::schedule_action::Action;
 use proto::temporal::api::schedule::v1::{ScheduleInfo, SchedulePolicies, ScheduleState};
-use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
+use proto::temporal::api::workflow::v1::{NewWorkflowExecutionInfo, WorkflowExecutionInfo};
 use proto::temporal::api::workflowservice::v1::{
     DescribeScheduleRequest, DescribeScheduleResponse, ListScheduleMatchingTimesRequest, ListSchedulesRequest,
 };
@@ -110,11 +110,19 @@ impl Schedule {
         }
     }
 
+    fn workflow(&self) -> Option<&NewWorkflowExecutionInfo> {
+        let Action::StartWorkflow(workflow) = self.described.schedule.as_ref()?.action.as_ref()?.action.as_ref()?;
+        Some(workflow)
+    }
+
     /// Returns the task queue of the workflows that the schedule starts.
     pub fn task_queue(&self) -> &str {
-        let action = self.described.schedule.as_ref().and_then(|schedule| schedule.action.as_ref()?.action.as_ref());
-        let queue = action.and_then(|Action::StartWorkflow(workflow)| workflow.task_queue.as_ref());
-        queue.map_or("", |queue| &queue.name)
+        self.workflow().and_then(|workflow| workflow.task_queue.as_ref()).map_or("", |queue| &queue.name)
+    }
+
+    /// Returns whether one of the recent actions is for this time.
+    fn has_started(&self, due: i64) -> bool {
+        self.info().recent_actions.iter().any(|action| time_of(action.schedule_time) == due)
     }
 
     fn jitter(&self) -> i64 {

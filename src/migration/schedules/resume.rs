@@ -21,7 +21,7 @@ use super::{
     all_times, before_delayed, buffer, change, describe, scheduler, times, Pause, Schedule, LAG_MAX, STEPS_MAX,
 };
 use crate::server::{Failed, Server};
-use crate::{now, rfc3339, runs, time_of};
+use crate::{now, rfc3339, runs};
 
 /// The times after the first, until the second.
 type Span = (i64, i64);
@@ -101,9 +101,7 @@ async fn finish(server: &Server, id: &str, schedule: &Schedule, after: i64) -> a
             Fate::Unknown(due) => (ended, Some(format!("its time {}", rfc3339(due)))),
         },
         None => {
-            let has_started =
-                schedule.info().recent_actions.iter().any(|action| time_of(action.schedule_time) == first);
-            let is_whole = has_started || first > schedule.read_at || schedule.actions_left() == 0;
+            let is_whole = schedule.has_started(first) || first > schedule.read_at || schedule.actions_left() == 0;
             (from, (!is_whole).then(|| format!("its times from {} on", rfc3339(first))))
         }
     };

@@ -115,18 +115,25 @@ async fn begin(migration: &Migration, report: &mut Report) -> anyhow::Result<Cre
 
 /// Creates the target's namespace or brings its settings up to date, and registers the search attributes.
 async fn copy_settings(migration: &Migration, found: Option<&Created>, report: &mut Report) -> anyhow::Result<()> {
-    put_namespace(migration, found).await?;
     let (target, until) = (&migration.target, Instant::now() + CACHE_TIME);
-    while target.count_runs("").await.is_err() && Instant::now() < until {
-        sleep(Duration::from_millis(500)).await;
+    if found.is_some() {
+        // An interrupted command may have registered it a moment ago.
+        await_cache(target, "", until).await;
     }
+    put_namespace(migration, found).await?;
+    await_cache(target, "", until).await;
     settings::copy_search_attributes(migration, &Names::default(), report).await?;
     for name in settings::search_attributes(target).await?.unwrap_or_default().keys() {
-        while target.count_runs(&format!("`{name}` IS NULL")).await.is_err() && Instant::now() < until {
-            sleep(Duration::from_millis(500)).await;
-        }
+        await_cache(target, &format!("`{name}` IS NULL"), until).await;
     }
     Ok(())
+}
+
+/// Waits until Temporal knows the namespace, and what a query names.
+async fn await_cache(target: &Server, query: &str, until: Instant) {
+    while target.count_runs(query).await.is_err() && Instant::now() < until {
+        sleep(Duration::from_millis(500)).await;
+    }
 }
 
 async fn put_namespace(migration: &Migration, found: Option<&Created>) -> anyhow::Result<()> {
