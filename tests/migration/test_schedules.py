@@ -4,6 +4,7 @@ import asyncio
 import concurrent.futures
 import contextlib
 import itertools
+import time
 from datetime import UTC, datetime, timedelta
 
 from held import Held
@@ -61,11 +62,11 @@ class Case:
         async with self.killed(FINISH, method):
             pass
 
-    async def assert_each_time_has_run_once(self, count=None):
+    async def assert_each_time_has_run_once(self, count=None, keep=bool):
         since = datetime.now(UTC)
 
         async def has_caught_up():
-            times = await self.times()
+            times = list(filter(keep, await self.times()))
             return (len(times) >= count if count else times[-1] > since + EVERY) and times
 
         times = await eventually(has_caught_up)
@@ -136,6 +137,36 @@ async def a_finish_completes_an_interrupted_resumption(case):
     await case.assert_each_time_has_run_once()
 
 
+async def a_trigger_during_the_pause_hides_no_time(case):
+    await case.pause()
+    await asyncio.sleep(5 - time.time() % 2 + 2)  # A trigger in an odd second has an id of its own.
+    await case.schedule.trigger()
+    await case.commands.run(*UNDO)
+    await case.assert_each_time_has_run_once(keep=lambda it: it.second % 2 == 0)
+
+
+async def a_stale_update_is_named_and_repeats_no_time(case):
+    await case.pause()
+    stale = (await case.schedule.describe()).schedule
+    await case.commands.run(*UNDO)
+    await case.schedule.update(lambda _: sdk.ScheduleUpdate(stale))
+    assert "written the migration's note back" in await case.commands.run(*UNDO, "--force", code=1)
+    times = await case.times()
+    assert len(set(times)) == len(times)
+
+
+async def a_backfill_in_progress_is_refused(case):
+    await case.create()
+    await case.schedule.backfill(sdk.ScheduleBackfill(datetime(2020, 1, 1, tzinfo=UTC), datetime(2021, 1, 1, tzinfo=UTC)))
+
+    async def has_begun():
+        return (await case.schedule.describe()).info.num_actions > 20
+
+    await eventually(has_begun)
+    assert "a backfill is in progress" in str(await case.commands.run("import check", code=1))
+    await case.schedule.delete()
+
+
 async def a_users_pause_that_crosses_finish_moves_along(case):
     await case.create()
     async with case.stalled(FINISH, "PatchSchedule") as (relay, finish):
@@ -188,12 +219,15 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         a_delayed_resumption_keeps_to_a_limit,
         a_request_that_comes_after_the_next_command_repeats_no_time,
         a_finish_completes_an_interrupted_resumption,
+        a_trigger_during_the_pause_hides_no_time,
+        a_stale_update_is_named_and_repeats_no_time,
+        a_backfill_in_progress_is_refused,
         a_users_pause_that_crosses_finish_moves_along,
         a_users_pause_that_crosses_a_killed_undo_is_repeated,
         a_users_pause_outlasts_a_repeated_request,
         a_users_update_outlasts_the_count_of_missed_times,
     ]
-    on_everstep = [a_delayed_resumption_on_everstep_skips_no_time, an_export_skips_no_time_with_jitter]
+    on_everstep = [a_delayed_resumption_on_everstep_skips_no_time, an_export_skips_no_time_with_jitter, a_backfill_in_progress_is_refused]
 
     def namespaces(cases):
         return [flag for case in cases for flag in ("--namespace", case.__name__)]

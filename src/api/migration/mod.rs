@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use everstep_cluster::{Consistency, Target, SYSTEM_SHARD};
-use everstep_reads::requests::{GetCopies, GetLastOutcome, GetStandalone};
+use everstep_reads::requests::{GetCopies, GetLastOutcome, GetSchedule, GetStandalone};
 use proto::everstep::migration::v1::op::Kind;
 use proto::everstep::migration::v1::Op;
 use proto::everstep::migration_service::v1::import_request::Item;
@@ -163,7 +163,13 @@ async fn get(frontend: &Frontend, call: Call<GetMigrationRequest>) -> Result<Get
         let read = GetLastOutcome { namespace_id: namespace.id.clone(), schedule_id: request.last_outcome_of.clone() };
         last_outcome = Some(frontend.read(&namespace.id, &request.last_outcome_of, read, deadline).await?);
     }
+    let mut backfills = 0;
+    if let Some(namespace) = namespace.as_ref().filter(|_| !request.backfills_of.is_empty()) {
+        let read = GetSchedule { namespace_id: namespace.id.clone(), schedule_id: request.backfills_of.clone() };
+        backfills = frontend.read(&namespace.id, &request.backfills_of, read, deadline).await?.backfills;
+    }
     Ok(GetMigrationResponse {
+        backfills,
         namespace,
         limits: Some(config.core_limits().to_proposal()),
         queues,

@@ -1,5 +1,6 @@
 //! Creates, reads, changes and deletes schedules.
 
+use everstep_base::client::MIGRATION_CLIENT;
 use everstep_cluster::{Consistency, Target};
 use everstep_reads::requests::list_page::Filter;
 use everstep_reads::requests::{CheckTimeZone, DescribeSchedule, GetMatchingTimes, GetSchedule, ListKind};
@@ -13,7 +14,7 @@ use statemachine::op::answer::Kind as AnswerKind;
 use statemachine::op::op::Kind;
 use statemachine::op::NamespaceMetadata;
 use statemachine::time_zones::Rules;
-use statemachine::Rule;
+use statemachine::{Reject, Rule};
 use tokio::time::Instant;
 
 use super::schedule_actions::await_actions;
@@ -168,6 +169,15 @@ pub async fn patch(
         .as_ref()
         .is_some_and(|patch| patch.trigger_immediately.is_some() || !patch.backfill_request.is_empty());
     let (schedule_id, deadline) = (request.schedule_id.clone(), call.until(CALL_TIMEOUT));
+    if call.client_name == MIGRATION_CLIENT {
+        // The command of 0.3.0 would take the missed times a second time, or exceed the schedule's limit.
+        let read = GetSchedule { namespace_id: namespace.id.clone(), schedule_id: schedule_id.clone() };
+        if frontend.read(&namespace.id, &schedule_id, read, deadline).await?.is_suspended {
+            return Err(
+                Reject::failed_precondition("a newer `everstep` has paused the schedule: use that command").into()
+            );
+        }
+    }
     if starts_workflows {
         await_actions(frontend, &namespace, &schedule_id, deadline).await?;
     }

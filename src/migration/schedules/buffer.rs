@@ -1,17 +1,23 @@
 //! The actions of a schedule that wait for its running workflow.
 
+use std::time::Duration;
+
 use proto::temporal::api::enums::v1::ScheduleOverlapPolicy as Policy;
 use proto::temporal::api::schedule::v1::ScheduleInfo;
 use statemachine::schedule::import::continues_after;
 use statemachine::time::{nanos_or_zero, MILLISECOND, SECOND};
+use tokio::time::sleep;
 
-use super::{scheduler, times, Schedule, LAG_MAX};
+use super::{describe, overtaken_since, scheduler, times, Schedule, LAG_MAX};
 use crate::report::Problem;
 use crate::server::Failed;
 use crate::{now, rfc3339, time_of, Report, Server};
 
 /// How long a migration's pause is expected to take at most.
 const PAUSE_MAX: i64 = 600 * SECOND;
+/// A backfill on Temporal counts as in progress if it has started so many workflows within that time.
+const BACKFILLED_MIN: usize = 5;
+const BACKFILL_GAP_MAX: i64 = 3 * SECOND;
 
 /// Counts the times that wait for a schedule's running workflow.
 pub async fn waiting_times(server: &Server, id: &str, schedule: &Schedule) -> Result<usize, Failed> {
@@ -42,8 +48,34 @@ pub async fn report_buffer(server: &Server, id: &str, schedule: &Schedule, repor
     if let Some(how) = difference(server, id, schedule).await? {
         let advice = "let it catch up, or it moves with all times since its last action or update instead";
         report.problem(Problem::new("schedule", id, format!("{how}; {advice}")));
+    } else if is_backfilling(server, id, schedule).await? {
+        report.problem(Problem::new(
+            "schedule",
+            id,
+            "a backfill is in progress; let it end, or it moves without the rest",
+        ));
     }
     Ok(())
+}
+
+/// Temporal does not describe backfills. One whose workflows may overlap starts ten in a second, even during a pause.
+async fn is_backfilling(server: &Server, id: &str, schedule: &Schedule) -> Result<bool, Failed> {
+    if server.is_everstep() {
+        return server.has_backfills(id).await;
+    }
+    let is_busy = |schedule: &Schedule| {
+        let late_just_now = schedule.info().recent_actions.into_iter().filter(|action| {
+            let started = time_of(action.actual_time);
+            started > schedule.read_at - BACKFILL_GAP_MAX && started > time_of(action.schedule_time) + BACKFILL_GAP_MAX
+        });
+        late_just_now.count() >= BACKFILLED_MIN
+    };
+    if !is_busy(schedule) {
+        return Ok(false);
+    }
+    // It may have just ended.
+    sleep(Duration::from_nanos(2 * BACKFILL_GAP_MAX.unsigned_abs())).await;
+    Ok(describe(server, id).await?.as_ref().is_some_and(is_busy))
 }
 
 async fn difference(server: &Server, id: &str, schedule: &Schedule) -> Result<Option<String>, Failed> {
@@ -56,7 +88,9 @@ async fn difference(server: &Server, id: &str, schedule: &Schedule) -> Result<Op
     if schedule.buffers_one() && info.buffer_size > 0 && scheduler::was_given_actions(server, id, last_time).await? {
         return Ok(Some("its waiting action may have been triggered or backfilled".into()));
     }
-    if let Some((after, until)) = passed_over(schedule) {
+    let last_time = info.recent_actions.iter().map(|action| time_of(action.schedule_time)).max().unwrap_or_default();
+    let overtaken = overtaken_since(server, id, schedule).await?.map(|paused| (paused, last_time));
+    for (after, until) in passed_over(schedule).into_iter().chain(overtaken) {
         if !times(server, id, after, until).await?.is_empty() {
             return Ok(Some("an action has overtaken times of an interrupted `finish`".into()));
         }

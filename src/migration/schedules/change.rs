@@ -2,7 +2,8 @@
 //!
 //! A patch has no conflict token, but Temporal ignores one whose request id it has seen. So the id stands for the state that the
 //! patch replaces, and of all commands that have read this state, only one changes it. A user's pause can still arrive just
-//! before a patch. The scheduler's history shows that, and the pause is then repeated.
+//! before a patch. The scheduler's history shows that, and the pause is then repeated, as is a trigger or a backfill that Temporal
+//! has dropped for the patch.
 
 use std::time::Duration;
 
@@ -12,9 +13,11 @@ use proto::temporal::api::schedule::v1::{Schedule as Definition, SchedulePatch, 
 use proto::temporal::api::workflowservice::v1::{PatchScheduleRequest, UpdateScheduleRequest};
 use tokio::time::{sleep, Instant};
 
-use super::{describe, scheduler, Schedule};
+use super::requests::Requests;
+use super::{describe, Schedule};
 use crate::condition::Condition;
-use crate::server::Server;
+use crate::server::{Failed, Server};
+use crate::time_of;
 
 /// Temporal keeps only the last of the patches that reach a schedule at once.
 const ATTEMPTS_MAX: u32 = 5;
@@ -30,62 +33,82 @@ pub async fn patch(
     patch: SchedulePatch,
 ) -> anyhow::Result<Option<Schedule>> {
     let Some(changed) = send(server, id, read, patch).await? else { return Ok(None) };
-    if changed.is_paused_by_user() || changed.revision() == read.revision().map(|revision| revision + 1) {
+    let Some(requests) = Requests::read(server, id, read.read_at).await? else {
+        ensure!(
+            changed.is_paused_by_user() || changed.revision() == read.revision().map(|revision| revision + 1),
+            "somebody has changed the schedule {id:?} at the same moment as this command: if they have paused it, pause it again"
+        );
         return Ok(Some(changed));
-    }
-    let Some(last) = scheduler::last_change_of_user(server, id).await? else {
-        bail!("somebody has changed the schedule {id:?} at the same moment as this command: if they have paused it, pause it again");
     };
-    repeat_pause(server, id, changed, last).await
+    repeat_lost(server, id, changed, &requests).await
 }
 
-/// Repeats a user's pause that the patch of an interrupted command has overwritten.
-pub async fn restore_pause(server: &Server, id: &str, read: Schedule) -> anyhow::Result<Option<Schedule>> {
+/// Repeats the requests of users that were lost to the patch of an interrupted command.
+pub async fn restore(server: &Server, id: &str, read: Schedule) -> anyhow::Result<Option<Schedule>> {
     if read.is_paused_by_user() {
         return Ok(Some(read));
     }
-    let last = scheduler::last_change_of_user(server, id).await?;
-    repeat_pause(server, id, read, last.unwrap_or_default()).await
+    let requests = Requests::read(server, id, 0).await?.unwrap_or_default();
+    repeat_lost(server, id, read, &requests).await
 }
 
-async fn repeat_pause(
+async fn repeat_lost(
     server: &Server,
     id: &str,
-    read: Schedule,
-    of_user: ScheduleState,
+    mut read: Schedule,
+    requests: &Requests,
 ) -> anyhow::Result<Option<Schedule>> {
-    if !of_user.paused {
-        return Ok(Some(read));
+    if let Some(dropped) = requests.dropped(false) {
+        let actions = SchedulePatch { pause: String::new(), unpause: String::new(), ..dropped.patch.clone() };
+        if actions != SchedulePatch::default() {
+            request(server, id, actions, &dropped.identity, &dropped.time.to_string()).await?;
+            read = describe(server, id).await?.unwrap_or(read);
+        }
     }
-    let pause = if of_user.notes.is_empty() { "Paused by a user".into() } else { of_user.notes };
+    let Some(note) = requests.overwritten_pause().filter(|_| !read.is_paused_by_user()) else { return Ok(Some(read)) };
+    let pause = if note.is_empty() { "Paused by a user" } else { note }.into();
     send(server, id, &read, SchedulePatch { pause, ..Default::default() }).await
+}
+
+/// Of all patches with the same `key`, only the first takes effect.
+async fn request(server: &Server, id: &str, patch: SchedulePatch, identity: &str, key: &str) -> Result<(), Failed> {
+    let request = PatchScheduleRequest {
+        namespace: server.namespace.clone(),
+        schedule_id: id.into(),
+        patch: Some(patch),
+        identity: identity.into(),
+        request_id: blake3::hash(key.as_bytes()).to_hex()[..32].into(),
+    };
+    server.find(request).await.map(drop)
 }
 
 async fn send(server: &Server, id: &str, read: &Schedule, patch: SchedulePatch) -> anyhow::Result<Option<Schedule>> {
     let guarded = unless_paused_by_user(server, id);
     // A migration's note is unique, but a schedule returns to its own.
-    let revision = read.revision().filter(|_| read.pause.is_none() && !read.is_resuming());
+    let has_own_note = read.pause.is_none() && !read.is_resuming();
+    let revision = read.revision().filter(|_| has_own_note);
     for attempt in 0..ATTEMPTS_MAX {
-        let hash = blake3::hash(format!("{attempt} {revision:?} {}", read.stored.notes).as_bytes());
-        let request = PatchScheduleRequest {
-            namespace: server.namespace.clone(),
-            schedule_id: id.into(),
-            patch: Some(patch.clone()),
-            identity: MIGRATION_CLIENT.into(),
-            request_id: uuid::Uuid::from_slice(&hash.as_bytes()[..16])?.to_string(),
-        };
-        guarded.find(request).await?;
-        let (until, mut is_dropped) = (Instant::now() + PATIENCE, false);
+        let key = format!("{attempt} {revision:?} {}", read.stored.notes);
+        request(&guarded, id, patch.clone(), MIGRATION_CLIENT, &key).await?;
+        let (until, mut requests) = (Instant::now() + PATIENCE, Requests::default());
         loop {
-            match describe(server, id).await? {
-                Some(now) if (now.stored.paused, &now.stored.notes) == (read.stored.paused, &read.stored.notes) => {}
+            let now = match describe(server, id).await? {
+                Some(now) if (now.stored.paused, &now.stored.notes) == (read.stored.paused, &read.stored.notes) => now,
                 changed => return Ok(changed),
+            };
+            if requests.last_own_patch().is_some_and(|sent| sent.time <= time_of(now.info().update_time)) {
+                ensure!(
+                    has_own_note,
+                    "an update has written the migration's note back to the schedule {id:?} after it was resumed: unpause the \
+                     schedule, backfill what it has missed since that update, and run the command again"
+                );
+                return Ok(Some(now));
             }
-            if is_dropped {
+            if requests.has_later_patch() {
                 break;
             }
             pause_until(until, id).await?;
-            is_dropped = scheduler::has_later_patch(server, id).await?;
+            requests = Requests::read(server, id, 0).await?.unwrap_or_default();
         }
     }
     bail!("other requests to the schedule {id:?} keep overtaking this command's: run it again")

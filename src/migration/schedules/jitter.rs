@@ -6,15 +6,17 @@
 use std::time::Duration;
 
 use proto::temporal::api::common::v1::WorkflowExecution;
-use statemachine::time::{HOUR, SECOND};
+use statemachine::time::{HOUR, MILLISECOND, SECOND};
 use tokio::time::sleep;
 
-use super::{before_delayed, describe, times, Schedule, LAG_MAX};
+use super::{before_delayed, describe, times, Schedule, Span, LAG_MAX};
 use crate::server::{Failed, Server};
 use crate::{now, rfc3339, runs, time_of};
 
-/// Temporal works a backfill off in parts of so many times.
-const BACKFILLED_AT_ONCE: usize = 10;
+/// A span without any time. Its backfill makes Temporal fill the cache anew for the next one.
+pub const REFILL: Span = (SECOND / 2, SECOND / 2 + MILLISECOND);
+/// The cache has 14 times, of which Temporal needs the last five for its lists.
+const SHORT_TIMES_MAX: usize = 6;
 /// Longest wait for a schedule's next time, and how often the schedule is asked meanwhile.
 const WAIT_MAX: i64 = 60 * SECOND;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -38,14 +40,15 @@ async fn delayed_at(server: &Server, id: &str, schedule: &Schedule, time: i64) -
 }
 
 async fn is_short(server: &Server, id: &str, after: i64, until: i64) -> Result<bool, Failed> {
-    Ok(times(server, id, after, until).await?.len() < BACKFILLED_AT_ONCE)
+    Ok(times(server, id, after, until).await?.len() <= SHORT_TIMES_MAX)
 }
 
-/// Lets a long pause go on until jitter delays no time. That is at most a tenth more. Returns whether it has waited.
+/// Lets a long pause go on until jitter delays no time. That is about a sixth more at most. Returns whether it has waited.
 pub async fn await_gap(server: &Server, id: &str, schedule: &Schedule) -> Result<bool, Failed> {
     let Some(pause) = schedule.pause.filter(|_| !schedule.state().paused) else { return Ok(false) };
     let Some(due) = delayed_at(server, id, schedule, now()).await? else { return Ok(false) };
-    if is_short(server, id, pause.taken_until, now()).await? {
+    // One more time may pass until the backfill is sent.
+    if is_short(server, id, pause.taken_until, due).await? {
         return Ok(false);
     }
     if due - now() > WAIT_MAX {
@@ -55,18 +58,18 @@ pub async fn await_gap(server: &Server, id: &str, schedule: &Schedule) -> Result
     Ok(true)
 }
 
-/// Finds out what became of the time that jitter has delayed when a pause `ended`, with a backfill of the span `backfilled`.
+/// Finds out what became of the time that jitter has delayed when a pause `ended`, with a backfill of some spans.
 pub async fn fate(
     server: &Server,
     id: &str,
     schedule: &Schedule,
     ended: i64,
-    backfilled: Option<(i64, i64)>,
+    backfilled: &[Span],
 ) -> Result<Fate, Failed> {
     let Some(due) = delayed_at(server, id, schedule, ended).await?.filter(|_| schedule.actions_left() > 0) else {
         return Ok(Fate::Taken);
     };
-    if let Some((after, until)) = backfilled {
+    if let [REFILL, (after, until)] = *backfilled {
         let from = before_delayed(server, id, schedule, until).await?;
         if is_short(server, id, after, until).await? && times(server, id, from, ended).await?.is_empty() {
             return Ok(Fate::Taken);

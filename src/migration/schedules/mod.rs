@@ -6,6 +6,7 @@ pub mod given_up;
 mod jitter;
 mod note;
 mod pause;
+mod requests;
 mod resume;
 mod scheduler;
 
@@ -40,6 +41,9 @@ const STEPS_MAX: usize = 20;
 const PAGE: i32 = 1000;
 /// The most times of a schedule that a server lists at once.
 const TIMES_MAX: usize = 1000;
+
+/// The times after the first, until the second.
+type Span = (i64, i64);
 
 /// A schedule as it was before a migration paused it.
 pub struct Schedule {
@@ -286,14 +290,30 @@ pub async fn add_statuses(server: &Server, schedule: &mut Schedule) -> Result<()
     Ok(())
 }
 
-/// Returns a time from which a backfill takes all that is due after `time`. It begins by nominal times, so it must begin
-/// before that of a time which jitter still delays.
+/// Returns a time from which a backfill takes exactly what is due after `time`. It may begin by nominal times or by due times, so
+/// it must begin after all that is due, and before the nominal time of what jitter still delays.
 async fn before_delayed(server: &Server, id: &str, schedule: &Schedule, time: i64) -> Result<i64, Failed> {
     if schedule.jitter() <= 0 {
         return Ok(time);
     }
     let earliest = time.saturating_sub(schedule.jitter()).max(0);
-    Ok(all_times(server, id, earliest, time).await?.pop().unwrap_or(earliest))
+    let due = all_times(server, id, earliest.saturating_sub(schedule.jitter()).max(0), time).await?;
+    Ok(due.into_iter().fold(earliest, i64::max))
+}
+
+/// Returns when a migration's pause has begun, if a user has since triggered or backfilled an action for a later time.
+async fn overtaken_since(server: &Server, id: &str, schedule: &Schedule) -> Result<Option<i64>, Failed> {
+    let latest = schedule.info().recent_actions.iter().map(|action| time_of(action.schedule_time)).max();
+    let Some((pause, latest)) = schedule.pause.zip(latest).filter(|(pause, latest)| *latest > pause.time) else {
+        return Ok(None);
+    };
+    if let Some(paused) = scheduler::paused_at(server, id, pause.time).await? {
+        return Ok((latest > paused).then_some(paused));
+    }
+    // The pause may have come late, after further times of the schedule's own.
+    let own = times(server, id, pause.time.saturating_sub(schedule.jitter()).max(0), latest).await?;
+    let started = own.iter().take_while(|time| schedule.has_started(**time) || **time <= pause.time).last();
+    Ok((started != Some(&latest)).then(|| started.map_or(pause.time, |time| pause.time.max(*time))))
 }
 
 /// Like [`continues_after`], but asks the server which actions were the schedule's own times, and which time waits.

@@ -25,7 +25,7 @@ pub async fn pause(server: &Server, id: &str) -> anyhow::Result<Option<Schedule>
             continue;
         }
         if schedule.is_paused() {
-            return change::restore_pause(server, id, schedule).await;
+            return change::restore(server, id, schedule).await;
         }
         let before = before_delayed(server, id, &schedule, before).await?;
         let taken_until = remains_after(server, id, &schedule, schedule.info(), before).await?;

@@ -5,6 +5,7 @@
 //! were skipped after all, and gives the schedule its note back. A backfill ignores a limit of actions, so before each patch,
 //! an update deducts its times.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
@@ -17,14 +18,13 @@ use tokio::time::sleep;
 
 use super::jitter::{self, Fate};
 use super::note::Steps;
+use super::requests::Requests;
 use super::{
-    all_times, before_delayed, buffer, change, describe, scheduler, times, Pause, Schedule, LAG_MAX, STEPS_MAX,
+    all_times, before_delayed, buffer, change, describe, overtaken_since, scheduler, times, Pause, Schedule, Span,
+    LAG_MAX, STEPS_MAX,
 };
 use crate::server::{Failed, Server};
-use crate::{now, rfc3339, runs};
-
-/// The times after the first, until the second.
-type Span = (i64, i64);
+use crate::{now, rfc3339, runs, time_of};
 
 /// A schedule that needs the operator does not keep the others paused.
 pub async fn resume_all(server: &Server, ids: Vec<String>) -> anyhow::Result<()> {
@@ -51,23 +51,50 @@ pub(super) async fn resume(server: &Server, id: &str) -> anyhow::Result<()> {
     if jitter::await_gap(server, id, &found).await? {
         found = describe(server, id).await?.unwrap_or(found);
     }
-    let mut latest = change::restore_pause(server, id, found).await?;
+    let (mut latest, mut doubts) = (change::restore(server, id, found).await?, Doubts::default());
     for _ in 0..STEPS_MAX {
         let Some(schedule) = latest else { return Ok(()) };
+        if schedule.counted_until.is_some()
+            && Requests::read(server, id, 0).await?.is_some_and(|all| all.dropped(true).is_some())
+        {
+            doubts.add(format!(
+                "{server} has dropped a user's update of the schedule {id:?} for this command's: repeat that update"
+            ));
+        }
         latest = match (schedule.pause, schedule.resumed_after) {
-            (None, None) => return Ok(()),
+            (None, None) => return doubts.require_none(),
             (Some(_), _) if schedule.state().paused => {
                 let of_failure = SchedulePatch { pause: schedule.state().notes, ..Default::default() };
                 change::patch(server, id, &schedule, of_failure).await?
             }
             (Some(pause), _) => {
-                let spans = missed_in_pause(server, id, &schedule, pause).await?;
-                make_up(server, id, &schedule, spans).await?
+                make_up(server, id, &schedule, missed_in_pause(server, id, &schedule, pause).await?).await?
             }
-            (None, Some(after)) => finish(server, id, &schedule, after).await?,
+            (None, Some(after)) => {
+                let missed = missed_since(server, id, &schedule, after, &mut doubts).await?;
+                make_up(server, id, &schedule, Vec::from_iter(missed)).await?
+            }
         };
     }
     bail!("the schedule {id:?} keeps changing, and is not resumed: run the command again")
+}
+
+/// What the operator must see to once a schedule is resumed.
+#[derive(Default)]
+struct Doubts(BTreeSet<String>);
+
+impl Doubts {
+    /// Prints it at once, because the next step removes its only trace, and the command may be killed then.
+    fn add(&mut self, doubt: String) {
+        if self.0.insert(doubt.clone()) {
+            eprintln!("{doubt}");
+        }
+    }
+
+    fn require_none(self) -> anyhow::Result<()> {
+        ensure!(self.0.is_empty(), Vec::from_iter(self.0).join("\n"));
+        Ok(())
+    }
 }
 
 /// Waits for a moment early in a second. Times without jitter are whole seconds, so none is due during the next requests.
@@ -76,45 +103,89 @@ async fn between_times() {
 }
 
 async fn missed_in_pause(server: &Server, id: &str, schedule: &Schedule, pause: Pause) -> Result<Vec<Span>, Failed> {
-    let taken_until = match schedule.info().buffer_size > 0 || schedule.hides_buffer(server) {
-        true => scheduler::paused_at(server, id, pause.time).await?.unwrap_or(pause.time),
-        false => pause.taken_until,
+    let overtaken = overtaken_since(server, id, schedule).await?;
+    let taken_until = if schedule.info().buffer_size > 0 || schedule.hides_buffer(server) {
+        let paused = scheduler::paused_at(server, id, pause.time).await?.unwrap_or(pause.time);
+        before_delayed(server, id, schedule, paused).await?
+    } else if let Some(paused) = overtaken.filter(|_| !scheduler::lets_wait(schedule.policies().overlap_policy())) {
+        // The users' actions may have pushed the schedule's own out of the description.
+        before_delayed(server, id, schedule, paused).await?
+    } else {
+        pause.taken_until
     };
     // The pause may be older than a schedule that an export has created.
-    let info = ScheduleInfo { buffer_size: 0, create_time: None, ..schedule.info_as_paused() };
+    let mut info = ScheduleInfo { buffer_size: 0, create_time: None, ..schedule.info_as_paused() };
+    info.recent_actions.retain(|action| overtaken.is_none_or(|paused| time_of(action.schedule_time) <= paused));
     let after = super::remains_after(server, id, schedule, info, taken_until).await?;
-    let until = now().max(after);
-    Ok(Vec::from_iter(buffer::passed_over(schedule).into_iter().chain([(after, until)])))
+    let mut spans = Vec::from_iter(buffer::passed_over(schedule).map(|(from, until)| (from, until.min(after))));
+    spans.extend(without_backfilled(server, id, (after, now().max(after)), overtaken).await?);
+    Ok(spans)
 }
 
-/// Makes up for the times that the server has skipped since `after`, before it has handled the end of the pause.
-async fn finish(server: &Server, id: &str, schedule: &Schedule, after: i64) -> anyhow::Result<Option<Schedule>> {
+/// Leaves the times out of a span that users have backfilled `since` a moment. The last part ends with the span.
+async fn without_backfilled(
+    server: &Server,
+    id: &str,
+    (mut after, until): Span,
+    since: Option<i64>,
+) -> Result<Vec<Span>, Failed> {
+    let Some(since) = since else { return Ok(vec![(after, until)]) };
+    let (mut backfilled, mut spans, mut last) = (BTreeSet::new(), Vec::new(), after);
+    for (from, to) in scheduler::backfilled_by_users(server, id, since).await? {
+        backfilled.extend(all_times(server, id, from.max(after), to.min(until)).await?);
+    }
+    for time in all_times(server, id, after, until).await? {
+        if backfilled.contains(&time) {
+            spans.extend((after < last).then_some((after, last)));
+            after = time;
+        }
+        last = time;
+    }
+    spans.push((after, until));
+    Ok(spans)
+}
+
+/// Returns the times that the server has skipped since `after`, before it has handled the end of the pause.
+async fn missed_since(
+    server: &Server,
+    id: &str,
+    schedule: &Schedule,
+    after: i64,
+    doubts: &mut Doubts,
+) -> Result<Option<Span>, Failed> {
     let from = before_delayed(server, id, schedule, after).await?;
     let latest = now().saturating_add(schedule.jitter()).saturating_add(LAG_MAX);
-    let Some(&first) = times(server, id, from, latest).await?.first() else {
-        return make_up(server, id, schedule, Vec::new()).await;
+    let Some(&first) = times(server, id, from, latest).await?.first() else { return Ok(None) };
+    let mut doubt = |times| {
+        doubts.add(format!(
+            "{server} does not show whether the schedule {id:?} skips {times}: backfill what gets no workflow"
+        ));
     };
-    let (until, doubtful) = match scheduler::resumption(server, id, after).await? {
-        Some((ended, backfilled)) => match jitter::fate(server, id, schedule, ended, backfilled).await? {
-            Fate::Taken => (ended, None),
-            Fate::Skipped(due) => (due, None),
-            Fate::Unknown(due) => (ended, Some(format!("its time {}", rfc3339(due)))),
-        },
-        None => {
-            let is_whole = schedule.has_started(first) || first > schedule.read_at || schedule.actions_left() == 0;
-            (from, (!is_whole).then(|| format!("its times from {} on", rfc3339(first))))
+    let Some((ended, backfilled)) = scheduler::resumption(server, id, after).await? else {
+        if !schedule.has_started(first) && first <= schedule.read_at && schedule.actions_left() > 0 {
+            doubt(format!("its times from {} on", rfc3339(first)));
+        }
+        return Ok(None);
+    };
+    let until = match jitter::fate(server, id, schedule, ended, &backfilled).await? {
+        Fate::Taken => ended,
+        Fate::Skipped(due) => due,
+        Fate::Unknown(due) => {
+            doubt(format!("its time {}", rfc3339(due)));
+            ended
         }
     };
-    // The note is the only record of the doubt, and the command may be killed as soon as that is gone.
-    doubtful.iter().for_each(|times| eprintln!("the schedule {id:?} may skip {times}"));
-    let changed = make_up(server, id, schedule, Vec::from_iter((first <= until).then_some((from, until)))).await?;
-    match doubtful.filter(|_| changed.as_ref().is_some_and(|changed| !changed.is_resuming())) {
-        Some(times) => bail!(
-            "the schedule {id:?} is resumed, but {server} does not show whether it skips {times}: backfill what gets no workflow, \
-             and run the command again"
-        ),
-        None => Ok(changed),
+    let has_gone_on = schedule.info().recent_actions.iter().any(|action| time_of(action.schedule_time) > until);
+    if has_gone_on && schedule.counted_until.is_none() {
+        let (missed, left) = (times(server, id, from, until).await?, schedule.actions_left());
+        if let Some(lost) = missed.get(left).filter(|_| left < schedule.backfilled_times_max()) {
+            doubts.add(format!(
+                "the schedule {id:?} has used its last actions for later times instead of those from {} on",
+                rfc3339(*lost)
+            ));
+        }
     }
+    Ok(Some((from, schedule.counted_until.unwrap_or(until))).filter(|(_, until)| first <= *until))
 }
 
 /// Takes the next step towards backfilling some spans, which are in order, and returns the schedule as it is then.
@@ -138,7 +209,8 @@ async fn make_up(
         }
         spans.retain(|_| schedule.actions_left() > 0);
     }
-    let spans = spans.into_iter().map(|(after, end)| (after + MILLISECOND, end.min(until.unwrap_or(end))));
+    let spans = (schedule.pause.is_some() && schedule.jitter() > 0).then_some(jitter::REFILL).into_iter().chain(spans);
+    let spans = spans.map(|(after, end)| (after + MILLISECOND, end.min(until.unwrap_or(end))));
     let backfills = spans.filter(|(start, end)| start <= end).map(|(start, end)| BackfillRequest {
         start_time: Some(timestamp(start)),
         end_time: Some(timestamp(end)),

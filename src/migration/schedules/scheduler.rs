@@ -6,19 +6,19 @@ use proto::temporal::api::common::v1::{Payloads, WorkflowExecution};
 use proto::temporal::api::enums::v1::{EventType, ScheduleOverlapPolicy as Policy};
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::{HistoryEvent, WorkflowExecutionSignaledEventAttributes as Signaled};
-use proto::temporal::api::schedule::v1::{BackfillRequest, ScheduleInfo, SchedulePatch, ScheduleState};
-use proto::temporal::server::api::adminservice::v1::{FullUpdateRequest, StartScheduleArgs, WatchWorkflowResponse};
+use proto::temporal::api::schedule::v1::{BackfillRequest, ScheduleInfo, SchedulePatch};
+use proto::temporal::server::api::adminservice::v1::{StartScheduleArgs, WatchWorkflowResponse};
 use proto::Message;
 use statemachine::time::{MILLISECOND, SECOND};
 
-use super::{Pause, LAG_MAX};
+use super::{Span, LAG_MAX};
 use crate::server::Failed;
 use crate::{runs, time_of, Server};
 
 /// Maximum number of the workflow's runs that are read.
 const RUNS_MAX: usize = 20;
 
-fn run_of(id: &str, run_id: String) -> WorkflowExecution {
+pub fn run_of(id: &str, run_id: String) -> WorkflowExecution {
     WorkflowExecution { workflow_id: format!("temporal-sys-scheduler:{id}"), run_id }
 }
 
@@ -81,13 +81,22 @@ pub async fn paused_at(server: &Server, id: &str, noted: i64) -> Result<Option<i
     Ok(handled(server, id, noted, |patch| !patch.pause.is_empty()).await?.map(|(time, _)| time))
 }
 
-/// Returns when the schedule has handled the migration's latest unpause, which was sent after `since`, and the span that this
-/// has backfilled.
-pub async fn resumption(server: &Server, id: &str, since: i64) -> Result<Option<(i64, Option<(i64, i64)>)>, Failed> {
-    Ok(handled(server, id, since, |patch| !patch.unpause.is_empty()).await?.map(|(time, patch)| {
-        let ends = patch.backfill_request.first().zip(patch.backfill_request.last());
-        (time, ends.map(|(first, last)| (time_of(first.start_time) - MILLISECOND, time_of(last.end_time))))
-    }))
+/// Returns when the schedule has handled the migration's latest unpause, which was sent after `since`, and the spans that
+/// this has backfilled.
+pub async fn resumption(server: &Server, id: &str, since: i64) -> Result<Option<(i64, Vec<Span>)>, Failed> {
+    let handled = handled(server, id, since, |patch| !patch.unpause.is_empty()).await?;
+    Ok(handled.map(|(time, patch)| (time, patch.backfill_request.iter().map(span).collect())))
+}
+
+/// Returns the spans that clients have backfilled after a time.
+pub async fn backfilled_by_users(server: &Server, id: &str, since: i64) -> Result<Vec<Span>, Failed> {
+    let events = readable_since(server, id, since, |_| false).await?;
+    let of_users = events.iter().filter_map(request).filter(|(_, signal, _)| signal.identity != MIGRATION_CLIENT);
+    Ok(of_users.flat_map(|(.., patch)| patch.backfill_request).map(|backfill| span(&backfill)).collect())
+}
+
+fn span(backfill: &BackfillRequest) -> Span {
+    (time_of(backfill.start_time).saturating_sub(MILLISECOND), time_of(backfill.end_time))
 }
 
 async fn handled(
@@ -105,47 +114,6 @@ async fn handled(
     let is_completed = |pair: &&[HistoryEvent]| pair[1].event_type() == EventType::WorkflowTaskCompleted;
     let time = events[at..].windows(2).find(is_completed).map(|pair| time_of(pair[0].event_time));
     Ok(time.zip(request(&events[at]).map(|(.., patch)| patch)))
-}
-
-/// Returns the state that a user has set last, if a migration has replaced it since, and else the default. Returns `None` if the
-/// workflow cannot be read.
-pub async fn last_change_of_user(server: &Server, id: &str) -> Result<Option<ScheduleState>, Failed> {
-    Ok(latest_run(server, id).await?.map(|events| {
-        let mut changes = events.iter().rev().filter_map(change_of_state);
-        let is_replaced = changes.next().is_some_and(|(is_own, _)| is_own);
-        changes.find(|(is_own, _)| is_replaced && !is_own).unwrap_or_default().1
-    }))
-}
-
-/// Returns whether a user's patch has followed the migration's latest. It replaces that if the schedule has not handled it yet.
-pub async fn has_later_patch(server: &Server, id: &str) -> Result<bool, Failed> {
-    let events = latest_run(server, id).await?.unwrap_or_default();
-    let mut patches = events.iter().rev().filter_map(request).filter(|(_, signal, _)| signal.signal_name == "patch");
-    let is_own = |(_, signal, _): (_, &Signaled, _)| signal.identity == MIGRATION_CLIENT;
-    Ok(patches.next().is_some_and(|last| !is_own(last)) && patches.any(is_own))
-}
-
-/// Returns the events of the workflow's latest run, or `None` if it cannot be read.
-async fn latest_run(server: &Server, id: &str) -> Result<Option<Vec<HistoryEvent>>, Failed> {
-    if server.is_everstep() {
-        return Ok(None);
-    }
-    match runs::history(server, &run_of(id, String::new()), i64::MAX).await {
-        Err(failed) if failed.is_about_item() => Ok(None),
-        read => read,
-    }
-}
-
-/// Returns the state that a request sets, and whether that is a migration's. A user's update may pass on such a state.
-fn change_of_state(event: &HistoryEvent) -> Option<(bool, ScheduleState)> {
-    let (_, signal, SchedulePatch { pause, unpause, .. }) = request(event)?;
-    let state = match decode::<FullUpdateRequest>(signal.input.as_ref()) {
-        Some(update) => update.schedule?.state.unwrap_or_default(),
-        None if !unpause.is_empty() => ScheduleState::default(),
-        None if !pause.is_empty() => ScheduleState { paused: true, notes: pause, ..Default::default() },
-        None => return None,
-    };
-    Some((signal.identity == MIGRATION_CLIENT || state.paused && Pause::parse(&state.notes).is_some(), state))
 }
 
 /// Like [`events_since`], but returns no events where the workflow cannot be read.
@@ -189,7 +157,7 @@ async fn events_since(
     Ok(None)
 }
 
-fn request(event: &HistoryEvent) -> Option<(i64, &Signaled, SchedulePatch)> {
+pub fn request(event: &HistoryEvent) -> Option<(i64, &Signaled, SchedulePatch)> {
     let Some(Attributes::WorkflowExecutionSignaledEventAttributes(signal)) = &event.attributes else { return None };
     Some((time_of(event.event_time), signal, decode(signal.input.as_ref()).unwrap_or_default()))
 }
@@ -217,7 +185,7 @@ pub async fn last_outcome(source: &Server, id: &str) -> Result<Option<LastOutcom
     Ok(last)
 }
 
-fn decode<M: Message + prost::Name + Default>(payloads: Option<&Payloads>) -> Option<M> {
+pub fn decode<M: Message + prost::Name + Default>(payloads: Option<&Payloads>) -> Option<M> {
     let payload = payloads?.payloads.first()?;
     let is_it = payload.metadata.get("messageType")?.ends_with(M::NAME.as_bytes())
         && payload.metadata.get("encoding")? == "binary/protobuf";

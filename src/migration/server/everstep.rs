@@ -44,6 +44,12 @@ impl Server {
         Ok(self.call(request).await?.messages.unwrap_or_default())
     }
 
+    pub async fn has_backfills(&self, schedule_id: &str) -> Result<bool, Failed> {
+        let (namespace, backfills_of) = (self.namespace.clone(), schedule_id.into());
+        let answer = self.find(own::GetMigrationRequest { namespace, backfills_of, ..Default::default() }).await?;
+        Ok(answer.is_some_and(|answer| answer.backfills > 0))
+    }
+
     /// Returns the task queues that have settings.
     pub async fn configured_queues(&self) -> Result<Vec<String>, Failed> {
         let namespace = self.namespace.clone();

@@ -10,6 +10,7 @@ const READS_OF_ITEMS: &[&str] = &[
     "DescribeSchedule",
     "DescribeWorkflowExecution",
     "GetWorkflowExecutionHistory",
+    "GetWorkflowExecutionHistoryReverse",
 ];
 
 /// A request that has failed for good.

@@ -40,6 +40,7 @@ rpcs! { api::workflow_service_server:
     GetWorkerBuildIdCompatibilityRequest -> GetWorkerBuildIdCompatibilityResponse,
     GetWorkerVersioningRulesRequest -> GetWorkerVersioningRulesResponse,
     GetWorkflowExecutionHistoryRequest -> GetWorkflowExecutionHistoryResponse,
+    GetWorkflowExecutionHistoryReverseRequest -> GetWorkflowExecutionHistoryReverseResponse,
     ListActivityExecutionsRequest -> ListActivityExecutionsResponse,
     ListBatchOperationsRequest -> ListBatchOperationsResponse,
     ListClosedWorkflowExecutionsRequest -> ListClosedWorkflowExecutionsResponse,

@@ -86,7 +86,10 @@ pub(super) async fn unfinished(migration: &Migration) -> anyhow::Result<state::N
             require_no_hand_over(migration, namespace.import_epoch).await.map(|()| *namespace)
         }
         Standing::NotBegun => {
-            let (target, hint) = (&migration.target, "if its copy was deleted, `undo --force` resumes the source");
+            let (target, hint) = (
+                &migration.target,
+                "if its copy was deleted otherwise than by `undo`, `undo --force` resumes the source",
+            );
             bail!("{target} has no import of the namespace {:?}; {hint}", target.namespace)
         }
         Standing::Finished(_) => bail!("{}", finished(migration)),
@@ -94,7 +97,7 @@ pub(super) async fn unfinished(migration: &Migration) -> anyhow::Result<state::N
 }
 
 fn finished(migration: &Migration) -> String {
-    format!("the import is finished, and {} owns the namespace; `everstep export` moves it away", migration.target)
+    format!("`finish` has ended, and {} owns the namespace; an export from there moves it back", migration.target)
 }
 
 /// Fails if the source is too old, or if this target or another has taken over.

@@ -102,7 +102,11 @@ pub async fn finish(migration: &Arc<Migration>, concessions: Concessions) -> any
         let advice = "What is named above has not arrived. Before you start workers, run `finish` again, or give it up with --leave-refused.";
         return Ok(report.conclude("", advice));
     }
-    record(migration, FINISHED_KEY, now()).await?;
+    let finished = now();
+    if let Err(error) = record(migration, FINISHED_KEY, finished).await {
+        // The attempt after a lost answer is not sent, because the export is finished.
+        ensure!(owner::data(&migration.target, FINISHED_KEY).await? == Some(finished.to_string()), error);
+    }
     let is_cut = owner::is_cut_for(&migration.source, created.successor()).await?;
     ensure!(is_cut, "the source has been reopened by force meanwhile: both may be serving");
     Ok(Report { ok: true, ..report.conclude(&done, format!("{done} What is named above has stayed behind.")) })

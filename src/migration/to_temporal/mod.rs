@@ -22,6 +22,7 @@ use proto::temporal::api::operatorservice::v1::DeleteNamespaceRequest;
 use proto::temporal::api::workflowservice::v1 as api;
 use statemachine::time::SECOND;
 use tokio::time::{sleep, Instant};
+use tonic::Code;
 
 pub(super) use self::cut::finish;
 use self::run::{Exported, Target};
@@ -153,7 +154,11 @@ async fn put_namespace(migration: &Migration, found: Option<&Created>) -> anyhow
                 data,
                 ..Default::default()
             };
-            target.call(request).await.context("cannot create the namespace")?;
+            match target.call(request).await {
+                // The answer to an earlier attempt may have been lost. `find` refuses a namespace of somebody else.
+                Err(failed) if failed.status.code() == Code::AlreadyExists => drop(find(migration).await?),
+                answer => drop(answer.context("cannot create the namespace")?),
+            }
         }
         Some(created) if created.cut.is_none() => {
             let request = api::UpdateNamespaceRequest {

@@ -34,7 +34,7 @@ pub async fn check_owner(migration: &Migration, phase: Phase, report: &mut Repor
         report.problem(of_namespace(crate::to_everstep::LOST_HAND_OVER));
     } else if owner::successor(source).await? == Some(own) {
         report.problem(of_namespace(
-            "`finish` has begun, but not ended, so neither side may serve: run it again, or `undo`",
+            "`finish` has begun, but not ended, so neither side may serve: run `undo`, or `finish` again unless an `undo` has begun",
         ));
     }
     Ok(())
