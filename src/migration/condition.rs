@@ -4,6 +4,8 @@
 //! deadline, which a command that takes over from an interrupted one waits out (`turn`).
 
 use std::future::Future;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -29,6 +31,8 @@ pub struct Condition {
     holds: Arc<dyn Fn() -> BoxFuture<'static, anyhow::Result<bool>> + Send + Sync>,
     /// The last check that has succeeded.
     last: Arc<Mutex<Option<Check>>>,
+    /// Present if a check permits only one attempt: whether the caller's own has done so.
+    is_used: Option<Arc<AtomicBool>>,
 }
 
 impl Condition {
@@ -38,16 +42,16 @@ impl Condition {
         F: Future<Output = anyhow::Result<bool>> + Send + 'static,
     {
         let server = server.unpaced();
-        Self { holds: Arc::new(move || holds(server.clone()).boxed()), last: Arc::default() }
+        Self { holds: Arc::new(move || holds(server.clone()).boxed()), last: Arc::default(), is_used: None }
     }
 
-    /// Like [`Self::new`], for a caller that has just seen it hold.
+    /// Like [`Self::new`], for one request of a caller that has just seen it hold. Each further attempt follows a new check.
     pub fn seen<F>(server: &Server, holds: impl Fn(Server) -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = anyhow::Result<bool>> + Send + 'static,
     {
         let check = Check { began: Moment::now(), usual: Duration::ZERO, fastest: None };
-        Self { last: Arc::new(Mutex::new(Some(check))), ..Self::new(server, holds) }
+        Self { last: Arc::new(Mutex::new(Some(check))), is_used: Some(Arc::default()), ..Self::new(server, holds) }
     }
 
     /// Fails for good if a condition has ended, and with a status that is retried if a check is too old already. Returns a time at
@@ -65,7 +69,8 @@ impl Condition {
     async fn check(&self) -> Result<Check, Status> {
         let asked = Moment::now();
         let mut last = self.last.lock().await;
-        if let Some(check) = last.filter(|check| check.began.elapsed() <= REUSE + asked.elapsed()) {
+        let may_reuse = self.is_used.as_ref().is_none_or(|is_used| !is_used.swap(true, Relaxed));
+        if let Some(check) = last.filter(|check| may_reuse && check.began.elapsed() <= REUSE + asked.elapsed()) {
             return Ok(check);
         }
         let (began, earlier) = (Moment::now(), last.and_then(|check| check.fastest));

@@ -191,7 +191,6 @@ async def a_users_pause_outlasts_a_repeated_request(case):
     await case.pause()
     async with case.stalled(UNDO, "PatchSchedule", "refusal") as (relay, undo):
         await case.schedule.pause(note="stop")
-        await asyncio.sleep(1)  # For so long, a check is reused.
         relay.is_released.set()
         await undo.communicate()
     assert (await case.state()).paused

@@ -24,6 +24,7 @@ const ATTEMPTS_MAX: u32 = 5;
 /// How long a busy schedule may take to handle a request, and how often it is asked.
 const PATIENCE: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const HAS_CHANGED: &str = "the schedule has changed meanwhile";
 
 /// Pauses or unpauses a schedule that the caller has just read, and returns it as it is then.
 pub async fn patch(
@@ -83,17 +84,20 @@ async fn request(server: &Server, id: &str, patch: SchedulePatch, identity: &str
 }
 
 async fn send(server: &Server, id: &str, read: &Schedule, patch: SchedulePatch) -> anyhow::Result<Option<Schedule>> {
-    let guarded = unless_paused_by_user(server, id);
+    let guarded = while_unchanged(server, id, read);
     // A migration's note is unique, but a schedule returns to its own.
     let has_own_note = read.pause.is_none() && !read.is_resuming();
     let revision = read.revision().filter(|_| has_own_note);
     for attempt in 0..ATTEMPTS_MAX {
         let key = format!("{attempt} {revision:?} {}", read.stored.notes);
-        request(&guarded, id, patch.clone(), MIGRATION_CLIENT, &key).await?;
+        match request(&guarded, id, patch.clone(), MIGRATION_CLIENT, &key).await {
+            Err(failed) if failed.status.message().ends_with(HAS_CHANGED) => return Ok(describe(server, id).await?),
+            sent => sent?,
+        }
         let (until, mut requests) = (Instant::now() + PATIENCE, Requests::default());
         loop {
             let now = match describe(server, id).await? {
-                Some(now) if (now.stored.paused, &now.stored.notes) == (read.stored.paused, &read.stored.notes) => now,
+                Some(now) if is_same(&now.stored, &read.stored) => now,
                 changed => return Ok(changed),
             };
             if requests.last_own_patch().is_some_and(|sent| sent.time <= time_of(now.info().update_time)) {
@@ -120,17 +124,21 @@ async fn pause_until(until: Instant, id: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns the server for changes to a schedule that the caller has just read. A repeated one must not replace a user's pause.
-fn unless_paused_by_user(server: &Server, id: &str) -> Server {
-    let id = id.to_owned();
+/// Returns the server for a patch to a schedule that the caller has just read. A repeated one must not replace a user's pause, nor
+/// rely on its request id, which a scheduler forgets when it continues as new.
+fn while_unchanged(server: &Server, id: &str, read: &Schedule) -> Server {
+    let (id, state) = (id.to_owned(), read.stored.clone());
     server.only_while(Condition::seen(server, move |server| {
-        let id = id.clone();
+        let (id, state) = (id.clone(), state.clone());
         async move {
-            let is_paused = describe(&server, &id).await?.is_some_and(|it| it.is_paused_by_user());
-            ensure!(!is_paused, "a user has paused the schedule {id:?} meanwhile: run the command again");
+            ensure!(describe(&server, &id).await?.is_some_and(|now| is_same(&now.stored, &state)), HAS_CHANGED);
             Ok(true)
         }
     }))
+}
+
+fn is_same(one: &ScheduleState, other: &ScheduleState) -> bool {
+    one.paused == other.paused && one.notes == other.notes
 }
 
 /// Replaces the state of a schedule, unless that has changed since it was read. Returns it as it is then.
