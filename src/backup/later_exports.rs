@@ -33,6 +33,9 @@ pub struct LaterExports {
     pub sealed: Vec<String>,
     /// The namespaces whose import was unfinished at that moment. Their copies are deleted, so that nobody finishes it again.
     pub deleted: Vec<String>,
+    /// The namespaces that were sealed at that moment, and are open, because their export was given up. It may have suspended
+    /// their schedules.
+    pub reopened: Vec<String>,
     /// The storage lacks some of the later log, which may have further exports.
     pub is_incomplete: bool,
 }
@@ -72,7 +75,8 @@ pub(super) async fn seal(
         let op = instead_of(op, system, &mut found.deleted)?;
         blocking::in_place(|| system.apply_last(command(Kind::Migration(op), moment)))?;
     }
-    Ok(LaterExports { sealed: sealed(system)?.difference(&before).cloned().collect(), ..found })
+    let after = sealed(system)?;
+    Ok(LaterExports { sealed: Vec::from_iter(&after - &before), reopened: Vec::from_iter(&before - &after), ..found })
 }
 
 /// Adds the changes of seals from the entry `next` on, with their times. Returns whether no entry was missing.

@@ -245,10 +245,12 @@ def test_a_restore_to_an_earlier_moment_seals_what_was_exported_later(tmp_path):
             run(source, third, "guest", "finish")
         for name in ("gone", "back"):
             run(source, target, name, "finish")
+        while_sealed = back_up(source, storage)
         run(source, target, "back", "undo", "--force", "--yes")
         back_up(source, storage)
         # This export is only in the backup of a later cluster.
-        assert source.restore("later", storage)["exported_later"] == []
+        later = source.restore("later", storage, "--to", while_sealed)
+        assert (later["exported_later"], later["export_given_up"]) == ([], ["back"])
         run(source, target, "last", "finish")
         back_up(source, storage)
 

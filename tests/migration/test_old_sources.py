@@ -87,10 +87,7 @@ def test_the_waiting_times_of_an_old_source_start_at_the_target(tmp_path):
         create = "schedule create -n shop --interval 1s --overlap-policy BufferAll --type T"
         temporal.cli("schedule create -n shop --interval 3000d --overlap-policy AllowAll --type T -s free -t none")
         temporal.cli(f"{create} -s busy -t busy")
-        temporal.cli(f"{create} -s hasty -t none --catchup-window 60s")
-        await listed(source, 2)
-        assert "catch-up window" in reasons(await commands.run("import check", code=1))["hasty"]
-        await source.get_schedule_handle("hasty").delete()
+        await listed(source, 1)
         assert "no last result" in " ".join((await commands.run("import finish"))["notes"])
         target = await Client.connect(cluster.address, namespace="shop")
         for _ in range(3):

@@ -145,6 +145,18 @@ async def a_trigger_during_the_pause_hides_no_time(case):
     await case.assert_each_time_has_run_once(keep=lambda it: it.second % 2 == 0)
 
 
+async def a_new_spec_during_the_pause_is_named(case):
+    def shift(it):
+        it.description.schedule.spec.intervals[0].offset = timedelta(seconds=1)
+        return sdk.ScheduleUpdate(it.description.schedule)
+
+    await case.pause()
+    await case.schedule.update(shift)
+    assert "a user has changed its spec" in await case.commands.run(*UNDO, code=1)
+    assert not (await case.state()).paused
+    await case.commands.run(*UNDO)
+
+
 async def a_stale_update_is_named_and_repeats_no_time(case):
     await case.pause()
     stale = (await case.schedule.describe()).schedule
@@ -219,6 +231,7 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         a_request_that_comes_after_the_next_command_repeats_no_time,
         a_finish_completes_an_interrupted_resumption,
         a_trigger_during_the_pause_hides_no_time,
+        a_new_spec_during_the_pause_is_named,
         a_stale_update_is_named_and_repeats_no_time,
         a_backfill_in_progress_is_refused,
         a_users_pause_that_crosses_finish_moves_along,

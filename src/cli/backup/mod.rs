@@ -370,19 +370,24 @@ impl Restore {
         if let Some(what) = successor.as_deref().map(backup::describe_successor) {
             eprintln!("warning: {what}. It has the later writes, and may still run the same workflows.");
         }
-        let backup::LaterExports { sealed, deleted, is_incomplete } = &restored.later_exports;
+        let backup::LaterExports { sealed, deleted, reopened, is_incomplete } = &restored.later_exports;
         for name in sealed {
             text += &format!("\nThe namespace {name:?} was exported later, so it is sealed. `everstep export undo --force` opens it.");
         }
         for name in deleted {
             text += &format!("\nThe namespace {name:?} was exported later, so its unfinished import is deleted.");
         }
+        for name in reopened {
+            text += &format!(
+                "\nAn export may have paused the schedules of {name:?}. `everstep export undo --force` resumes them."
+            );
+        }
         if *is_incomplete {
             eprintln!("warning: some of the later log cannot be read, so a namespace that was exported since may be open here too");
         }
         let json = json!({
             "cluster_id": name, "uuid": uuid, "moment": moment, "frozen": self.frozen, "damaged": damaged,
-            "successor": successor, "exported_later": ([&sealed[..], deleted].concat()),
+            "successor": successor, "exported_later": ([&sealed[..], deleted].concat()), "export_given_up": reopened,
         });
         output.print(&(text + "\n"), &json)
     }

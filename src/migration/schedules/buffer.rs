@@ -5,16 +5,14 @@ use std::time::Duration;
 use proto::temporal::api::enums::v1::ScheduleOverlapPolicy as Policy;
 use proto::temporal::api::schedule::v1::ScheduleInfo;
 use statemachine::schedule::import::continues_after;
-use statemachine::time::{nanos_or_zero, MILLISECOND, SECOND};
+use statemachine::time::{MILLISECOND, SECOND};
 use tokio::time::sleep;
 
-use super::{describe, overtaken_since, scheduler, times, Schedule, LAG_MAX};
+use super::{all_times, describe, overtaken_since, scheduler, times, Schedule, LAG_MAX};
 use crate::report::Problem;
 use crate::server::Failed;
-use crate::{now, rfc3339, time_of, Report, Server};
+use crate::{now, time_of, Report, Server};
 
-/// How long a migration's pause is expected to take at most.
-const PAUSE_MAX: i64 = 600 * SECOND;
 /// A backfill on Temporal counts as in progress if it has started so many workflows within that time.
 const BACKFILLED_MIN: usize = 5;
 const BACKFILL_GAP_MAX: i64 = 3 * SECOND;
@@ -40,6 +38,18 @@ pub fn passed_over(schedule: &Schedule) -> Option<(i64, i64)> {
     let still_runs = before.start_workflow_result.as_ref().is_some_and(|run| info.running_workflows.contains(run));
     let span = (pause.taken_until.max(time_of(before.schedule_time)), time_of(first.schedule_time) - MILLISECOND);
     (!still_runs && span.0 < span.1).then_some(span)
+}
+
+/// Returns whether actions have started since the schedule was `paused`, and not all later times wait. Triggered and backfilled
+/// actions go on during a pause, and the schedule's own times between them are dropped.
+pub async fn may_have_dropped(server: &Server, id: &str, schedule: &Schedule, paused: i64) -> Result<bool, Failed> {
+    let info = schedule.info();
+    let has_gone_on = info.recent_actions.iter().any(|action| time_of(action.actual_time) > paused);
+    if !has_gone_on || schedule.policies().overlap_policy() != Policy::BufferAll {
+        return Ok(false);
+    }
+    let started = info.recent_actions.iter().map(|action| time_of(action.schedule_time)).max().unwrap_or_default();
+    Ok(all_times(server, id, started, paused).await?.len() as i64 != info.buffer_size)
 }
 
 /// Reports a schedule whose waiting actions a target would not find again. No server describes them, so a target takes the
@@ -80,6 +90,9 @@ async fn is_backfilling(server: &Server, id: &str, schedule: &Schedule) -> Resul
 
 async fn difference(server: &Server, id: &str, schedule: &Schedule) -> Result<Option<String>, Failed> {
     let (info, policy) = (schedule.info(), schedule.policies().overlap_policy());
+    if schedule.has_new_spec() {
+        return Ok(Some("its spec was changed during the pause of an interrupted `finish`".into()));
+    }
     if schedule.hides_buffer(server) && scheduler::may_have_other_actions(server, id, &info, policy).await? {
         return Ok(Some("actions may wait that were triggered, backfilled or due before it was last changed".into()));
     }
@@ -119,48 +132,16 @@ async fn difference(server: &Server, id: &str, schedule: &Schedule) -> Result<Op
     })
 }
 
-/// Reports the times that an import would skip, because it takes them anew after the catch-up window has passed.
-pub async fn report_catchup(server: &Server, id: &str, schedule: &Schedule, report: &mut Report) -> Result<(), Failed> {
-    let (info, window) = (schedule.info(), nanos_or_zero(schedule.policies().catchup_window.as_ref()));
-    if window <= 0 || schedule.state().paused {
-        return Ok(());
-    }
-    let older = format!("older than its catch-up window of {} s", window / SECOND);
-    if window < PAUSE_MAX {
-        report.note(format!("the schedule {id:?} skips the times that are {older} when the pause ends"));
-    }
-    if info.buffer_size > 0 {
-        let (after, oldest) = (continues_after(&info, schedule.taken_until()), now().saturating_sub(window).max(0));
-        let has_substitute = schedule.waiting_times_max() == 1 && !times(server, id, oldest, now()).await?.is_empty();
-        if let Some(first) = times(server, id, after, oldest).await?.first().filter(|_| !has_substitute) {
-            let advice = format!("move it without them, and backfill from {}", rfc3339(*first));
-            report.problem(Problem::new(
-                "schedule",
-                id,
-                format!("actions wait that are {older}; let it catch up, or {advice}"),
-            ));
-        }
-    }
-    if window < PAUSE_MAX && schedule.pause.is_none() && scheduler::lets_wait(schedule.policies().overlap_policy()) {
-        let advice = format!("raise the window to {} s", PAUSE_MAX / SECOND);
-        report.problem(Problem::new(
-            "schedule",
-            id,
-            format!("actions that wait during the pause can get {older}; {advice}"),
-        ));
-    }
-    Ok(())
-}
-
 /// Returns whether the source has taken actions after the hand-over, which may wait there without a workflow.
 pub async fn has_late_actions(server: &Server, id: &str, schedule: &Schedule, cut: i64) -> Result<bool, Failed> {
     let (info, paused) = (schedule.info(), schedule.pause.map_or(cut, |pause| pause.time));
-    if scheduler::was_given_actions(server, id, paused).await? {
+    let handled = scheduler::paused_at(server, id, paused).await?;
+    if scheduler::was_given_actions(server, id, handled.unwrap_or(paused)).await? {
         return Ok(true);
     }
     if info.buffer_size == 0 {
         return Ok(false);
     }
-    let until = scheduler::paused_at(server, id, paused).await?.unwrap_or(paused + LAG_MAX);
+    let until = handled.unwrap_or(paused + LAG_MAX);
     Ok(info.buffer_size > times(server, id, continues_after(&info, paused), until).await?.len() as i64)
 }

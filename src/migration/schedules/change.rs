@@ -34,6 +34,10 @@ pub async fn patch(
     patch: SchedulePatch,
 ) -> anyhow::Result<Option<Schedule>> {
     let Some(changed) = send(server, id, read, patch).await? else { return Ok(None) };
+    ensure!(
+        changed.info().create_time == read.info().create_time,
+        "the schedule {id:?} was created anew just before this command's request: pause it again if it was meant to be paused"
+    );
     let Some(requests) = Requests::read(server, id, read.read_at).await? else {
         ensure!(
             changed.is_paused_by_user() || changed.revision() == read.revision().map(|revision| revision + 1),

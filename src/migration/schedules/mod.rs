@@ -20,11 +20,12 @@ use proto::temporal::api::workflow::v1::{NewWorkflowExecutionInfo, WorkflowExecu
 use proto::temporal::api::workflowservice::v1::{
     DescribeScheduleRequest, DescribeScheduleResponse, ListScheduleMatchingTimesRequest, ListSchedulesRequest,
 };
+use proto::Message;
 use statemachine::schedule::import::continues_after;
 pub use statemachine::schedule::suspend::Pause;
 use statemachine::time::{nanos_of_timestamp, nanos_or_zero, timestamp, MILLISECOND, SECOND};
 
-pub use self::buffer::{has_late_actions, report_buffer, report_catchup};
+pub use self::buffer::{has_late_actions, report_buffer};
 use self::note::Steps;
 pub use self::pause::pause;
 pub use self::resume::resume_all;
@@ -51,6 +52,7 @@ pub struct Schedule {
     pub pause: Option<Pause>,
     resumed_after: Option<i64>,
     counted_until: Option<i64>,
+    paused_spec: Option<u32>,
     /// The state with the migration's changes.
     stored: ScheduleState,
     /// When the description was asked for.
@@ -60,9 +62,9 @@ pub struct Schedule {
 impl Schedule {
     fn new(mut described: DescribeScheduleResponse, read_at: i64) -> Self {
         let state = described.schedule.get_or_insert_default().state.get_or_insert_default();
-        let (Steps { pause, resumed_after, counted_until }, own) = Steps::parse(state);
+        let (Steps { pause, resumed_after, counted_until, spec: paused_spec }, own) = Steps::parse(state);
         let stored = std::mem::replace(state, own);
-        Self { described, pause, resumed_after, counted_until, stored, read_at }
+        Self { described, pause, resumed_after, counted_until, paused_spec, stored, read_at }
     }
 
     /// Returns whether a command has begun to resume the schedule, and has not made up for all its times yet.
@@ -70,18 +72,33 @@ impl Schedule {
         self.resumed_after.or(self.counted_until).is_some()
     }
 
+    fn spec_digest(&self) -> u32 {
+        let spec = self.described.schedule.as_ref().and_then(|schedule| schedule.spec.clone()).unwrap_or_default();
+        blake3::hash(&spec.encode_to_vec()).as_bytes().first_chunk().map_or(0, |first| u32::from_be_bytes(*first))
+    }
+
+    /// Returns whether a user has changed the spec during a migration's pause, so that the times of the pause are unknown.
+    fn has_new_spec(&self) -> bool {
+        let is_updated = self.pause.is_some_and(|pause| time_of(self.info().update_time) > pause.taken_until);
+        is_updated && self.paused_spec.is_some_and(|spec| spec != self.spec_digest())
+    }
+
     fn is_paused_by_user(&self) -> bool {
         self.pause.is_none() && self.stored.paused
     }
 
-    /// Returns how many actions the limit allows besides the waiting ones.
-    fn actions_left(&self) -> usize {
-        let left = usize::try_from(self.stored.remaining_actions - self.info().buffer_size).unwrap_or_default();
+    fn remaining_actions(&self) -> usize {
+        let remaining = usize::try_from(self.stored.remaining_actions).unwrap_or_default();
         if self.stored.limited_actions {
-            left
+            remaining
         } else {
             usize::MAX
         }
+    }
+
+    /// Returns how many actions the limit allows besides the waiting ones.
+    fn actions_left(&self) -> usize {
+        self.remaining_actions().saturating_sub(usize::try_from(self.info().buffer_size).unwrap_or_default())
     }
 
     /// Returns a number that grows by one with each pause, unpause and update, but not with an action. The conflict token is a
@@ -163,6 +180,14 @@ impl Schedule {
     /// Returns whether the schedule passes results between workflows that may overlap, as only old versions do.
     pub fn follows_overlapping(&self, server: &Server) -> bool {
         server.version.is_before(Version::UNFOLLOWED_OVERLAPS) && self.policies().overlap_policy() == Policy::AllowAll
+    }
+
+    /// Returns whether the schedule would begin to pause on failures at an Everstep cluster.
+    pub fn ignores_failures(&self, server: &Server) -> bool {
+        self.policies().pause_on_failure
+            && !self.follows_failures()
+            && !server.is_everstep()
+            && !self.follows_overlapping(server)
     }
 
     /// Returns whether a workflow runs beside which the overlap policy allows no other.

@@ -10,6 +10,7 @@ use crate::rfc3339;
 
 const RESUMED: &str = "Being resumed by everstep, which has made up for the times until ";
 const COUNTED: &str = "Counted until ";
+const SPEC: &str = "Spec ";
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Steps {
@@ -18,6 +19,8 @@ pub struct Steps {
     pub resumed_after: Option<i64>,
     /// The missed times until this one are deducted from the remaining actions, but not backfilled yet.
     pub counted_until: Option<i64>,
+    /// A digest of the spec that the schedule had when it was paused.
+    pub spec: Option<u32>,
 }
 
 impl Steps {
@@ -28,13 +31,17 @@ impl Steps {
             false => unwrap(RESUMED, &state.notes).map(|(after, rest)| (None, Some(after), rest)),
         };
         let Some((pause, resumed_after, rest)) = outer else { return (Self::default(), state.clone()) };
-        let (counted_until, notes) = unwrap(COUNTED, rest).map_or((None, rest), |(until, rest)| (Some(until), rest));
+        let (counted_until, rest) = unwrap(COUNTED, rest).map_or((None, rest), |(until, rest)| (Some(until), rest));
+        let digest = rest.strip_prefix(SPEC).and_then(|rest| rest.split_once(NOTE_SEPARATOR));
+        let (spec, notes) =
+            digest.and_then(|(spec, rest)| Some((Some(spec.parse().ok()?), rest))).unwrap_or((None, rest));
         let own = ScheduleState { paused: false, notes: notes.into(), ..state.clone() };
-        (Self { pause, resumed_after, counted_until }, own)
+        (Self { pause, resumed_after, counted_until, spec }, own)
     }
 
     pub fn note(self, own: &str) -> String {
-        let note = wrap(RESUMED, self.resumed_after, wrap(COUNTED, self.counted_until, own.into()));
+        let note = self.spec.map_or_else(|| own.into(), |spec| format!("{SPEC}{spec}{NOTE_SEPARATOR}{own}"));
+        let note = wrap(RESUMED, self.resumed_after, wrap(COUNTED, self.counted_until, note));
         self.pause.map_or_else(|| truncate(&note, NOTES_BYTES_MAX).into(), |pause| pause.note(&note))
     }
 }
@@ -55,7 +62,7 @@ mod tests {
     #[test]
     fn the_note_holds_each_step_and_the_schedules_own_note() {
         let state = |paused, notes: &str| ScheduleState { paused, notes: notes.into(), ..Default::default() };
-        let paused = Steps { pause: Some(Pause { taken_until: 1, time: 2 }), ..Default::default() };
+        let paused = Steps { pause: Some(Pause { taken_until: 1, time: 2 }), spec: Some(5), ..Default::default() };
         let resumed = Steps { resumed_after: Some(3), ..Default::default() };
         for (steps, counted_until) in [(paused, None), (paused, Some(4)), (resumed, None), (resumed, Some(4))] {
             let steps = Steps { counted_until, ..steps };

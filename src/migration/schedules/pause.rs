@@ -7,6 +7,7 @@ use proto::everstep::migration_service::v1::SuspendScheduleRequest;
 use proto::temporal::api::schedule::v1::SchedulePatch;
 use tokio::time::{sleep, Instant};
 
+use super::note::Steps;
 use super::{before_delayed, change, describe, remains_after, resume, Pause, Schedule, LAG_MAX, STEPS_MAX};
 use crate::now;
 use crate::server::{Failed, Server};
@@ -34,7 +35,8 @@ pub async fn pause(server: &Server, id: &str) -> anyhow::Result<Option<Schedule>
             server.find(SuspendScheduleRequest { namespace, schedule_id, taken_until }).await?;
             describe(server, id).await?
         } else {
-            let pause = Pause { taken_until, time: now() }.note(&schedule.state().notes);
+            let (pause, spec) = (Some(Pause { taken_until, time: now() }), Some(schedule.spec_digest()));
+            let pause = Steps { pause, spec, ..Default::default() }.note(&schedule.state().notes);
             change::patch(server, id, &schedule, SchedulePatch { pause, ..Default::default() }).await?
         };
         if paused.as_ref().is_none_or(Schedule::is_paused) {

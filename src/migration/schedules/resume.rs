@@ -26,6 +26,8 @@ use super::{
 use crate::server::{Failed, Server};
 use crate::{now, rfc3339, runs, time_of};
 
+const BACKFILL: &str = "backfill what has no workflow";
+
 /// A schedule that needs the operator does not keep the others paused.
 pub async fn resume_all(server: &Server, ids: Vec<String>) -> anyhow::Result<()> {
     let resume = |id: String| async move {
@@ -52,8 +54,19 @@ pub(super) async fn resume(server: &Server, id: &str) -> anyhow::Result<()> {
         found = describe(server, id).await?.unwrap_or(found);
     }
     let (mut latest, mut doubts) = (change::restore(server, id, found).await?, Doubts::default());
+    let mut updated = None;
     for _ in 0..STEPS_MAX {
         let Some(schedule) = latest else { return Ok(()) };
+        // This command's own updates leave a count in the note.
+        let earlier = updated.replace(schedule.info().update_time);
+        if earlier.is_some_and(|time| Some(time) != updated)
+            && schedule.pause.is_none()
+            && schedule.counted_until.is_none()
+        {
+            doubts.add(format!(
+                "a user has updated the schedule {id:?} as it was resumed, so its missed times may ignore that update"
+            ));
+        }
         if schedule.counted_until.is_some()
             && Requests::read(server, id, 0).await?.is_some_and(|all| all.dropped(true).is_some())
         {
@@ -62,13 +75,14 @@ pub(super) async fn resume(server: &Server, id: &str) -> anyhow::Result<()> {
             ));
         }
         latest = match (schedule.pause, schedule.resumed_after) {
-            (None, None) => return doubts.require_none(),
+            (None, None) => return doubts.require_none(id),
             (Some(_), _) if schedule.state().paused => {
                 let of_failure = SchedulePatch { pause: schedule.state().notes, ..Default::default() };
                 change::patch(server, id, &schedule, of_failure).await?
             }
             (Some(pause), _) => {
-                make_up(server, id, &schedule, missed_in_pause(server, id, &schedule, pause).await?).await?
+                make_up(server, id, &schedule, missed_in_pause(server, id, &schedule, pause, &mut doubts).await?)
+                    .await?
             }
             (None, Some(after)) => {
                 let missed = missed_since(server, id, &schedule, after, &mut doubts).await?;
@@ -91,8 +105,11 @@ impl Doubts {
         }
     }
 
-    fn require_none(self) -> anyhow::Result<()> {
-        ensure!(self.0.is_empty(), Vec::from_iter(self.0).join("\n"));
+    fn require_none(self, id: &str) -> anyhow::Result<()> {
+        ensure!(
+            self.0.is_empty(),
+            "the schedule {id:?} is resumed, but see to what is said above: no later command repeats that"
+        );
         Ok(())
     }
 }
@@ -102,47 +119,46 @@ async fn between_times() {
     sleep(Duration::from_nanos((SECOND + SECOND / 20 - now() % SECOND).unsigned_abs())).await;
 }
 
-async fn missed_in_pause(server: &Server, id: &str, schedule: &Schedule, pause: Pause) -> Result<Vec<Span>, Failed> {
-    let overtaken = overtaken_since(server, id, schedule).await?;
-    let taken_until = if schedule.info().buffer_size > 0 || schedule.hides_buffer(server) {
+/// Makes up for nothing where a user's request makes the times of the pause doubtful.
+async fn missed_in_pause(
+    server: &Server,
+    id: &str,
+    schedule: &Schedule,
+    pause: Pause,
+    doubts: &mut Doubts,
+) -> Result<Vec<Span>, Failed> {
+    let (overtaken, all) = (overtaken_since(server, id, schedule).await?, schedule.info());
+    let mut taken_until = pause.taken_until;
+    if all.buffer_size > 0 || schedule.hides_buffer(server) {
         let paused = scheduler::paused_at(server, id, pause.time).await?.unwrap_or(pause.time);
-        before_delayed(server, id, schedule, paused).await?
-    } else if let Some(paused) = overtaken.filter(|_| !scheduler::lets_wait(schedule.policies().overlap_policy())) {
-        // The users' actions may have pushed the schedule's own out of the description.
-        before_delayed(server, id, schedule, paused).await?
-    } else {
-        pause.taken_until
-    };
+        taken_until = before_delayed(server, id, schedule, paused).await?;
+        if buffer::may_have_dropped(server, id, schedule, paused).await? {
+            doubts.add(format!(
+                "the schedule {id:?} may have dropped waiting times until {}: {BACKFILL}",
+                rfc3339(paused)
+            ));
+        }
+    }
     // The pause may be older than a schedule that an export has created.
     let mut info = ScheduleInfo { buffer_size: 0, create_time: None, ..schedule.info_as_paused() };
     info.recent_actions.retain(|action| overtaken.is_none_or(|paused| time_of(action.schedule_time) <= paused));
-    let after = super::remains_after(server, id, schedule, info, taken_until).await?;
-    let mut spans = Vec::from_iter(buffer::passed_over(schedule).map(|(from, until)| (from, until.min(after))));
-    spans.extend(without_backfilled(server, id, (after, now().max(after)), overtaken).await?);
-    Ok(spans)
-}
-
-/// Leaves the times out of a span that users have backfilled `since` a moment. The last part ends with the span.
-async fn without_backfilled(
-    server: &Server,
-    id: &str,
-    (mut after, until): Span,
-    since: Option<i64>,
-) -> Result<Vec<Span>, Failed> {
-    let Some(since) = since else { return Ok(vec![(after, until)]) };
-    let (mut backfilled, mut spans, mut last) = (BTreeSet::new(), Vec::new(), after);
-    for (from, to) in scheduler::backfilled_by_users(server, id, since).await? {
-        backfilled.extend(all_times(server, id, from.max(after), to.min(until)).await?);
-    }
-    for time in all_times(server, id, after, until).await? {
-        if backfilled.contains(&time) {
-            spans.extend((after < last).then_some((after, last)));
-            after = time;
-        }
-        last = time;
-    }
-    spans.push((after, until));
-    Ok(spans)
+    let are_pushed_out =
+        overtaken.is_some() && info.recent_actions.is_empty() && all.action_count > all.recent_actions.len() as i64;
+    let (after, until) = (super::remains_after(server, id, schedule, info, taken_until).await?, now());
+    let is_overlapped = |(from, to): &Span| *to > after && *from < until;
+    let change = if schedule.has_new_spec() {
+        "changed its spec"
+    } else if scheduler::backfilled_by_users(server, id, pause.time).await?.iter().any(is_overlapped) {
+        "backfilled it"
+    } else if are_pushed_out {
+        "triggered it often"
+    } else {
+        let passed_over = buffer::passed_over(schedule).map(|(from, until)| (from, until.min(after)));
+        return Ok(Vec::from_iter(passed_over.into_iter().chain([(after, until.max(after))])));
+    };
+    let since = rfc3339(after);
+    doubts.add(format!("the schedule {id:?} skips the times of its pause from {since} on, because a user has {change} then: {BACKFILL}"));
+    Ok(vec![(until, until)])
 }
 
 /// Returns the times that the server has skipped since `after`, before it has handled the end of the pause.
@@ -157,9 +173,7 @@ async fn missed_since(
     let latest = now().saturating_add(schedule.jitter()).saturating_add(LAG_MAX);
     let Some(&first) = times(server, id, from, latest).await?.first() else { return Ok(None) };
     let mut doubt = |times| {
-        doubts.add(format!(
-            "{server} does not show whether the schedule {id:?} skips {times}: backfill what gets no workflow"
-        ));
+        doubts.add(format!("{server} does not show whether the schedule {id:?} skips {times}: {BACKFILL}"));
     };
     let Some((ended, backfilled)) = scheduler::resumption(server, id, after).await? else {
         if !schedule.has_started(first) && first <= schedule.read_at && schedule.actions_left() > 0 {
@@ -175,12 +189,20 @@ async fn missed_since(
             ended
         }
     };
-    let has_gone_on = schedule.info().recent_actions.iter().any(|action| time_of(action.schedule_time) > until);
-    if has_gone_on && schedule.counted_until.is_none() {
-        let (missed, left) = (times(server, id, from, until).await?, schedule.actions_left());
-        if let Some(lost) = missed.get(left).filter(|_| left < schedule.backfilled_times_max()) {
+    if schedule.state().limited_actions && schedule.counted_until.is_none() {
+        let first_backfilled =
+            backfilled.iter().find(|span| **span != jitter::REFILL).map_or(from, |(after, _)| *after);
+        let (missed, info) = (times(server, id, from, until).await?, schedule.info());
+        let started = info.recent_actions.iter().map(|action| time_of(action.schedule_time)).max().unwrap_or_default();
+        // The times that have waited since before the pause come first, and are not deducted yet.
+        let has_earlier = info.buffer_size > 0 && !times(server, id, started, first_backfilled).await?.is_empty();
+        let sure = if has_earlier { schedule.actions_left() } else { schedule.remaining_actions() };
+        let is_doubtful = (started > until || has_earlier) && sure < schedule.backfilled_times_max();
+        if let Some(lost) =
+            missed.get(sure).filter(|_| is_doubtful && (started > until || schedule.remaining_actions() > 0))
+        {
             doubts.add(format!(
-                "the schedule {id:?} has used its last actions for later times instead of those from {} on",
+                "the schedule {id:?} may use its last actions for other times than those from {} on",
                 rfc3339(*lost)
             ));
         }
@@ -202,12 +224,13 @@ async fn make_up(
                 pause: schedule.pause,
                 resumed_after: schedule.resumed_after,
                 counted_until: Some(counted_until),
+                spec: schedule.paused_spec,
             };
             let (notes, remaining_actions) = (steps.note(&state.notes), state.remaining_actions - count);
             let state = ScheduleState { notes, remaining_actions, ..schedule.stored.clone() };
             return change::update(server, id, schedule, state).await;
         }
-        spans.retain(|_| schedule.actions_left() > 0);
+        spans.retain(|_| left(schedule) > 0);
     }
     let spans = (schedule.pause.is_some() && schedule.jitter() > 0).then_some(jitter::REFILL).into_iter().chain(spans);
     let spans = spans.map(|(after, end)| (after + MILLISECOND, end.min(until.unwrap_or(end))));
@@ -222,13 +245,23 @@ async fn make_up(
     change::patch(server, id, schedule, patch).await
 }
 
+/// Returns how many actions the limit allows a backfill. Before the pause ends, the waiting times are earlier than the missed ones.
+/// Afterwards they are deducted already, or later.
+fn left(schedule: &Schedule) -> usize {
+    if schedule.pause.is_some() {
+        schedule.actions_left()
+    } else {
+        schedule.remaining_actions()
+    }
+}
+
 /// Returns how many workflows a backfill of some spans may start within the schedule's limit, if any, and where it must end.
 async fn count(server: &Server, id: &str, schedule: &Schedule, spans: &[Span]) -> Result<Option<(i64, i64)>, Failed> {
     let mut missed = Vec::new();
     for (after, until) in spans {
         missed.extend(all_times(server, id, *after, *until).await?);
     }
-    let left = schedule.actions_left();
+    let left = left(schedule);
     let starts = missed.len().min(schedule.backfilled_times_max());
     let until = if starts > left { missed[..left].last() } else { spans.last().map(|(_, until)| until) };
     Ok(until.filter(|_| starts > 0).map(|until| (starts.min(left) as i64, *until)))

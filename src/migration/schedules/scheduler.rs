@@ -88,7 +88,7 @@ pub async fn resumption(server: &Server, id: &str, since: i64) -> Result<Option<
     Ok(handled.map(|(time, patch)| (time, patch.backfill_request.iter().map(span).collect())))
 }
 
-/// Returns the spans that clients have backfilled after a time.
+/// Returns the spans that clients have asked to backfill after a time.
 pub async fn backfilled_by_users(server: &Server, id: &str, since: i64) -> Result<Vec<Span>, Failed> {
     let events = readable_since(server, id, since, |_| false).await?;
     let of_users = events.iter().filter_map(request).filter(|(_, signal, _)| signal.identity != MIGRATION_CLIENT);

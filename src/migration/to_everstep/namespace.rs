@@ -40,8 +40,13 @@ pub async fn copy_schedules(
                     report.problem(Problem::new("schedule", id, "its latest workflow is gone, so its last result cannot be read, and the next workflow would get none"));
                 }
                 if schedule.follows_overlapping(&copier.migration.source) {
-                    let change = "its workflows get no last result any more, and their failures do not pause it";
+                    let change = "its workflows get no last result any more";
                     report.dropped(format!("the schedule {id:?} allows overlaps, so as on newer Temporal, {change}"));
+                }
+                if schedule.ignores_failures(&copier.migration.source) {
+                    report.note(format!(
+                        "the schedule {id:?} allows overlaps, so it pauses on a failure only on Everstep"
+                    ));
                 }
                 report.count("schedules", 1);
                 names.add_queue(schedule.task_queue());
@@ -50,7 +55,6 @@ pub async fn copy_schedules(
                 }
                 if copier.epoch.is_none() || copier.quiet_since.is_some() {
                     schedules::report_buffer(&copier.migration.source, id, &schedule, report).await?;
-                    schedules::report_catchup(&copier.migration.source, id, &schedule, report).await?;
                 }
                 let info = schedule.info();
                 started.extend(info.recent_actions.into_iter().filter_map(|action| action.start_workflow_result));

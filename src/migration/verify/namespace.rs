@@ -144,6 +144,12 @@ async fn compare_schedules(
             .unwrap_or_default();
         match copy {
             None => report.problem(Problem::new("schedule", &id, "the target does not have it")),
+            Some(_) if phase == Phase::Copying && (original.pause.is_some() || original.is_resuming()) => report
+                .problem(Problem::new(
+                    "schedule",
+                    &id,
+                    "`finish` has paused it at the source, and nothing has resumed it fully",
+                )),
             Some(copy) if phase == Phase::Copying && essence(&copy) != essence(&original) => {
                 report.problem(Problem::new("schedule", &id, "it differs"))
             }

@@ -3,7 +3,7 @@
 use proto::everstep::schedule::v1::{Backfill, WaitingStart};
 use proto::temporal::api::schedule::v1::SchedulePatch;
 
-use super::{advance, due, Schedule, BACKFILLS_MAX};
+use super::{advance, due, suspend, Schedule, BACKFILLS_MAX};
 use crate::op::{answer, Done};
 use crate::reject::Decided;
 use crate::time::nanos_of_timestamp;
@@ -52,10 +52,9 @@ pub fn apply(ctx: &mut Context<'_, '_>, schedule: &mut Schedule, patch: &Schedul
 }
 
 fn set_paused(ctx: &mut Context<'_, '_>, schedule: &mut Schedule, paused: bool, notes: &str) -> Decided<()> {
-    if schedule.is_paused() && !paused {
+    if suspend::end(ctx, schedule).is_none() && schedule.is_paused() && !paused {
         due::resume(ctx, schedule)?;
     }
-    schedule.row.suspension = None;
     notes.clone_into(&mut schedule.state().notes);
     schedule.state().paused = paused;
     schedule.row.conflict_token += 1;

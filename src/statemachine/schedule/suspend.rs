@@ -1,8 +1,8 @@
 //! Suspends a schedule while its namespace is exported, and resumes it if the export is given up.
 //!
 //! A suspended schedule shows as paused, but drops and skips nothing: it starts no workflow, and keeps its waiting actions, its
-//! backfills and its place in time. So one op resumes it as if its shard had been slow. A user's pause or unpause ends the
-//! suspension, and a late op to resume then does nothing.
+//! backfills and its place in time. So one op resumes it as if its shard had been slow. So does a user's unpause. That or a user's
+//! pause ends the suspension, and a late op to resume then does nothing.
 
 use chrono::{DateTime, SecondsFormat};
 use proto::everstep::schedule::v1::Suspension;
@@ -10,7 +10,7 @@ use proto::everstep::schedule::v1::Suspension;
 use super::{advance, due, Schedule, NOTES_BYTES_MAX};
 use crate::op::{answer, Done};
 use crate::reject::Decided;
-use crate::{checked, text, Context};
+use crate::{checked, text, Context, Reject};
 
 /// Separates what a migration has put into a schedule's note from the earlier note.
 pub const NOTE_SEPARATOR: &str = "; earlier note: ";
@@ -63,12 +63,35 @@ pub fn suspend(ctx: &mut Context<'_, '_>, op: checked::SuspendSchedule<'_>) -> D
 
 pub fn resume(ctx: &mut Context<'_, '_>, op: checked::ResumeSchedule<'_>) -> Decided<answer::Kind> {
     let mut schedule = Schedule::load(ctx.txn, &op.namespace.id, &op.schedule_id)?;
-    if let Some(Suspension { paused, notes }) = schedule.row.suspension.take() {
+    if let Some(Suspension { paused, notes }) = end(ctx, &mut schedule) {
         schedule.state().notes = notes;
-        (schedule.row.woken, schedule.row.last_event_time) = (ctx.now, ctx.now);
+        schedule.row.last_event_time = ctx.now;
         finish(ctx, schedule, paused)?;
     }
     Ok(answer::Kind::Done(Done {}))
+}
+
+/// Ends a suspension, if there is one. The catch-up window does not apply to its times.
+pub(super) fn end(ctx: &Context<'_, '_>, schedule: &mut Schedule) -> Option<Suspension> {
+    let suspension = schedule.row.suspension.take()?;
+    schedule.row.woken = ctx.now;
+    Some(suspension)
+}
+
+/// Follows a user's update of a schedule that was suspended with `note`. One that only passes this state on ends nothing.
+pub(super) fn update(ctx: &Context<'_, '_>, schedule: &mut Schedule, note: &str, has_new_spec: bool) -> Decided<()> {
+    if has_new_spec {
+        let why =
+            "an export has paused the schedule, which has yet to take the times of its present spec: unpause it first";
+        return Err(Reject::failed_precondition(why).into());
+    }
+    if !schedule.is_paused() || schedule.state().notes != note {
+        end(ctx, schedule);
+        if schedule.is_paused() {
+            due::end_backfills(ctx, schedule);
+        }
+    }
+    Ok(())
 }
 
 fn finish(ctx: &mut Context<'_, '_>, mut schedule: Schedule, paused: bool) -> Decided<()> {

@@ -1,6 +1,6 @@
 //! Replaces the definition of a schedule.
 
-use super::{advance, create, due, Schedule};
+use super::{advance, create, due, suspend, Schedule};
 use crate::op::{answer, Done};
 use crate::reject::Decided;
 use crate::{checked, Context, Reject};
@@ -20,27 +20,25 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: checked::UpdateSchedule<'_>) -> Dec
     let (spec, acted, was_paused) = (schedule.spec(), schedule.may_act(), schedule.is_paused());
     let suspended_note = schedule.row.suspension.is_some().then(|| schedule.state().notes.clone());
     schedule.row.schedule = Some(create::with_defaults(ctx, request.schedule.clone()));
-    // An update that only passes on the state which its client has read does not end a suspension.
-    let is_suspended =
-        schedule.is_paused() && suspended_note.as_ref().is_some_and(|note| *note == schedule.state().notes);
-    schedule.row.suspension.take_if(|_| !is_suspended);
     if request.search_attributes.is_some() {
         schedule.row.search_attributes.clone_from(&request.search_attributes);
     }
     if request.memo.is_some() {
         schedule.row.memo.clone_from(&request.memo);
     }
-    if schedule.is_paused() && (!was_paused || suspended_note.is_some() && !is_suspended) {
-        due::end_backfills(ctx, &mut schedule);
-    }
     let has_new_spec = schedule.spec() != spec;
-    if has_new_spec {
-        schedule.row.last_taken = None;
-    }
-    if is_suspended {
-        schedule.set_handled(schedule.row.handled);
-    } else if !acted || has_new_spec {
-        due::resume(ctx, &mut schedule)?;
+    if let Some(note) = suspended_note {
+        suspend::update(ctx, &mut schedule, &note, has_new_spec)?;
+    } else {
+        if schedule.is_paused() && !was_paused {
+            due::end_backfills(ctx, &mut schedule);
+        }
+        if has_new_spec {
+            schedule.row.last_taken = None;
+        }
+        if !acted || has_new_spec {
+            due::resume(ctx, &mut schedule)?;
+        }
     }
     schedule.row.update_time = ctx.now;
     schedule.row.last_event_time = ctx.now;
