@@ -126,6 +126,9 @@ fn node_or_any(text: &str) -> Result<u64, String> {
 impl Join {
     pub(super) async fn run(self, output: Output) -> anyhow::Result<String> {
         let id = self.node;
+        if self.nodes.status().await.is_ok_and(|status| status.removed_nodes.contains(&id)) {
+            bail!("node {id} was removed, and an id is used only once: start it with a new one, and an empty data directory");
+        }
         let joined = |status: &ClusterStatusResponse| {
             status
                 .nodes
@@ -134,7 +137,7 @@ impl Join {
                 && everstep_cluster::has_its_share(status, id)
         };
         let missing = format!("node {id} is not in its place yet: see `everstep cluster status`. If that does not list it, start it with \
-             `join` in its configuration, and with a new id if this one was ever removed");
+             `join` in its configuration");
         wait(&self.nodes, self.timeout, &joined, &missing, output).await?;
         Ok(format!("node {id} is in its place"))
     }

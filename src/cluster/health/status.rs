@@ -153,6 +153,12 @@ impl Server {
         note_missing_backup(&mut nodes, shards.first().map_or(0, |system| system.leader));
         admin::ClusterStatusResponse {
             retired_shards,
+            removed_nodes: rows
+                .members
+                .keys()
+                .copied()
+                .filter(|id| rows.state(*id) == state::MemberState::Removed)
+                .collect(),
             replicas_on_voters: rows.replicas_on_voters,
             splits: rows.splits.clone(),
             planned_split: rows.planned_split.clone(),
