@@ -268,6 +268,8 @@ rules! {
     FinalUndo since V4;
     /// An export suspends the schedules, which keep their waiting actions and make up for their times when they are resumed.
     SuspendedSchedules since V4;
+    /// An imported schedule can go on after a nominal time, because Temporal's jitter delays a time by another amount.
+    ImportsNominalTimes since V4;
 }
 
 /// A format version. A release freezes its newest format, so the first new rule after a release needs a new format.

@@ -3,7 +3,7 @@
 import threading
 
 import grpc
-from older import Relay
+from older import Relay, own_metadata
 from servers import PATIENCE
 
 
@@ -26,12 +26,14 @@ class Held(Relay):
         if not path.endswith(self.method) or self.containing not in request or self.is_released.is_set():
             return super().relay(path, request, call)
         answer = super().relay(path, request, call) if self.stall == "answer" else None
-        self.time_remaining = call.time_remaining()
+        self.time_remaining, metadata = call.time_remaining(), own_metadata(call)
         self.has_arrived.set()
         if self.stall == "refusal":
             call.abort(grpc.StatusCode.UNAVAILABLE, "the link is down")
         self.is_released.wait(PATIENCE)
         if self.stall == "late":
-            answer = self.channel.unary_unary(path)(request)
-            self.has_passed.set()
+            try:
+                return self.channel.unary_unary(path)(request, metadata=metadata)
+            finally:
+                self.has_passed.set()
         return super().relay(path, request, call) if answer is None else answer

@@ -27,6 +27,10 @@ def omit_newer_fields(message):
                 omit_newer_fields(inner)
 
 
+def own_metadata(call):
+    return [pair for pair in call.invocation_metadata() if pair[0].startswith("everstep-")]
+
+
 class Relay(grpc.GenericRpcHandler, contextlib.AbstractContextManager):
     def __init__(self, temporal):
         self.channel = grpc.insecure_channel(temporal.address)
@@ -43,7 +47,9 @@ class Relay(grpc.GenericRpcHandler, contextlib.AbstractContextManager):
 
     def relay(self, path, request, call):
         try:
-            return self.channel.unary_unary(path)(request, timeout=call.time_remaining())
+            answer, rpc = self.channel.unary_unary(path).with_call(request, call.time_remaining(), own_metadata(call))
+            call.send_initial_metadata([pair for pair in rpc.initial_metadata() if pair[0].startswith("everstep-")])
+            return answer
         except grpc.RpcError as error:
             call.abort(error.code(), error.details())
 

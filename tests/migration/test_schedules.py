@@ -7,12 +7,18 @@ import itertools
 import time
 from datetime import UTC, datetime, timedelta
 
+from by_hand import COMPLETE, run_task
 from held import Held
 from servers import PATIENCE, Commands, Everstep, Temporal, eventually
 from temporalio import client as sdk
 from temporalio.client import Client
 
 EVERY = timedelta(seconds=2)
+OVERLAP = sdk.SchedulePolicy(overlap=sdk.ScheduleOverlapPolicy.ALLOW_ALL)
+FAIL = {
+    "command_type": "COMMAND_TYPE_FAIL_WORKFLOW_EXECUTION",
+    "fail_workflow_execution_command_attributes": {"failure": {}},
+}
 FINISH, UNDO = ["import finish"], ["import undo", "--yes"]
 FIRST_PATCH, LAST_PATCH = b"Being resumed", b"Resumed by everstep"
 
@@ -24,11 +30,10 @@ class Case:
         self.source, self.target, self.temporal, self.namespace = source, target, temporal, namespace
         self.commands = Commands(target, source, namespace)
 
-    async def create(self, jitter=None, limit=0):
+    async def create(self, jitter=None, limit=0, policy=OVERLAP, timeout=EVERY / 2):
         self.client = await Client.connect(self.source.address, namespace=self.namespace)
-        action = sdk.ScheduleActionStartWorkflow("Job", id="job", task_queue="jobs", run_timeout=timedelta(seconds=1))
+        action = sdk.ScheduleActionStartWorkflow("Job", id="job", task_queue="jobs", run_timeout=timeout)
         spec = sdk.ScheduleSpec(intervals=[sdk.ScheduleIntervalSpec(EVERY)], jitter=jitter)
-        policy = sdk.SchedulePolicy(overlap=sdk.ScheduleOverlapPolicy.ALLOW_ALL)
         state = sdk.ScheduleState(limited_actions=limit > 0, remaining_actions=limit)
         self.schedule = await self.client.create_schedule("job", sdk.Schedule(action, spec, policy, state))
         await eventually(self.times)
@@ -145,6 +150,35 @@ async def a_trigger_during_the_pause_hides_no_time(case):
     await case.assert_each_time_has_run_once(keep=lambda it: it.second % 2 == 0)
 
 
+async def the_target_takes_no_time_again_that_jitter_has_delayed_less(case):
+    await case.create(jitter=EVERY, limit=1000)
+    definition, names = (await case.schedule.describe()).schedule, [f"job-{number}" for number in range(10)]
+    definition.state.remaining_actions, definition.action.workflow = 1000, "Other"
+    for name in names:
+        definition.action.id = name
+        await case.client.create_schedule(name, definition)
+    await case.commands.run(*FINISH)
+    target = await Client.connect(case.target.address, namespace=case.namespace)
+    for schedule in map(target.get_schedule_handle, names):
+        await schedule.pause()
+        described = await schedule.describe()
+        assert described.info.num_actions + described.schedule.state.remaining_actions == 1000
+
+
+async def a_failure_between_the_requests_of_undo_pauses_the_schedule(case):
+    async def is_paused():
+        return (await case.state()).paused
+
+    await case.pause(policy=sdk.SchedulePolicy(pause_on_failure=True), timeout=None)
+    await run_task(case.client, "jobs", COMPLETE)
+    async with case.stalled(UNDO, "PatchSchedule", "request", LAST_PATCH) as (relay, undo):
+        await run_task(case.client, "jobs", FAIL)
+        await eventually(is_paused)
+        relay.is_released.set()
+        await undo.communicate()
+    assert await is_paused()
+
+
 async def a_new_spec_during_the_pause_is_named(case):
     def shift(it):
         it.description.schedule.spec.intervals[0].offset = timedelta(seconds=1)
@@ -169,7 +203,9 @@ async def a_stale_update_is_named_and_repeats_no_time(case):
 
 async def a_backfill_in_progress_is_refused(case):
     await case.create()
-    await case.schedule.backfill(sdk.ScheduleBackfill(datetime(2020, 1, 1, tzinfo=UTC), datetime(2021, 1, 1, tzinfo=UTC)))
+    await case.schedule.backfill(
+        sdk.ScheduleBackfill(datetime(2020, 1, 1, tzinfo=UTC), datetime(2021, 1, 1, tzinfo=UTC))
+    )
 
     async def has_begun():
         return (await case.schedule.describe()).info.num_actions > 20
@@ -231,6 +267,8 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         a_request_that_comes_after_the_next_command_repeats_no_time,
         a_finish_completes_an_interrupted_resumption,
         a_trigger_during_the_pause_hides_no_time,
+        the_target_takes_no_time_again_that_jitter_has_delayed_less,
+        a_failure_between_the_requests_of_undo_pauses_the_schedule,
         a_new_spec_during_the_pause_is_named,
         a_stale_update_is_named_and_repeats_no_time,
         a_backfill_in_progress_is_refused,
@@ -239,7 +277,11 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         a_users_pause_outlasts_a_repeated_request,
         a_users_update_outlasts_the_count_of_missed_times,
     ]
-    on_everstep = [a_delayed_resumption_on_everstep_skips_no_time, an_export_skips_no_time_with_jitter, a_backfill_in_progress_is_refused]
+    on_everstep = [
+        a_delayed_resumption_on_everstep_skips_no_time,
+        an_export_skips_no_time_with_jitter,
+        a_backfill_in_progress_is_refused,
+    ]
 
     def namespaces(cases):
         return [flag for case in cases for flag in ("--namespace", case.__name__)]

@@ -8,6 +8,7 @@ import time
 import grpc
 import pytest
 from held import Held
+from older import Relay
 from servers import PATIENCE, Commands, Everstep, Temporal, eventually
 from temporalio.api.workflowservice.v1 import PatchScheduleRequest, UpdateNamespaceRequest
 
@@ -148,6 +149,11 @@ def test_a_sealed_source_refuses_a_late_request_to_resume_a_schedule(tmp_path):
             channel.unary_unary("/everstep.migration_service.v1.MigrationService/ResumeSchedule")(namespace_and_id)
 
 
+class WithoutMetadata(Relay):
+    def relay(self, path, request, call):
+        return self.channel.unary_unary(path)(request)
+
+
 def test_a_source_refuses_changes_that_come_too_late(tmp_path):
     def change(**headers):
         request = UpdateNamespaceRequest(namespace="n", update_info={"description": "late"}).SerializeToString()
@@ -158,6 +164,8 @@ def test_a_source_refuses_changes_that_come_too_late(tmp_path):
         change(time=time.time_ns() + 10**12)
         with pytest.raises(grpc.RpcError, match="under way for too long"):
             change(time=time.time_ns())
+        with WithoutMetadata(source) as relay:
+            assert "drops the gRPC metadata" in asyncio.run(Commands(relay, source, "n").run("export check", code=1))
 
 
 async def reopen_before_the_cut(source, target, method, containing):

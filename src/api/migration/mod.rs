@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use everstep_base::client::CLUSTER_HEADER;
 use everstep_cluster::{Consistency, Target, SYSTEM_SHARD};
 use everstep_reads::requests::{GetCopies, GetLastOutcome, GetSchedule, GetStandalone};
 use proto::everstep::migration::v1::op::Kind;
@@ -54,7 +55,10 @@ impl migration_service_server::MigrationService for MigrationService {
         &self,
         request: Request<GetMigrationRequest>,
     ) -> Result<Response<GetMigrationResponse>, Status> {
-        same_cluster::name(&self.0, answer(None, get(&self.0, Call::new(request)).await)?)
+        let has_cluster_header = request.metadata().contains_key(CLUSTER_HEADER);
+        let found =
+            get(&self.0, Call::new(request)).await.map(|found| GetMigrationResponse { has_cluster_header, ..found });
+        same_cluster::name(&self.0, answer(None, found)?)
     }
 
     async fn change_migration(
@@ -170,6 +174,7 @@ async fn get(frontend: &Frontend, call: Call<GetMigrationRequest>) -> Result<Get
     }
     Ok(GetMigrationResponse {
         backfills,
+        has_cluster_header: false,
         namespace,
         limits: Some(config.core_limits().to_proposal()),
         queues,

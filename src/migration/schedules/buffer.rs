@@ -48,8 +48,7 @@ pub async fn may_have_dropped(server: &Server, id: &str, schedule: &Schedule, pa
     if !has_gone_on || schedule.policies().overlap_policy() != Policy::BufferAll {
         return Ok(false);
     }
-    let started = info.recent_actions.iter().map(|action| time_of(action.schedule_time)).max().unwrap_or_default();
-    Ok(all_times(server, id, started, paused).await?.len() as i64 != info.buffer_size)
+    Ok(all_times(server, id, schedule.last_started(), paused).await?.len() as i64 != info.buffer_size)
 }
 
 /// Reports a schedule whose waiting actions a target would not find again. No server describes them, so a target takes the
@@ -101,8 +100,7 @@ async fn difference(server: &Server, id: &str, schedule: &Schedule) -> Result<Op
     if schedule.buffers_one() && info.buffer_size > 0 && scheduler::was_given_actions(server, id, last_time).await? {
         return Ok(Some("its waiting action may have been triggered or backfilled".into()));
     }
-    let last_time = info.recent_actions.iter().map(|action| time_of(action.schedule_time)).max().unwrap_or_default();
-    let overtaken = overtaken_since(server, id, schedule).await?.map(|paused| (paused, last_time));
+    let overtaken = overtaken_since(server, id, schedule).await?.map(|paused| (paused, schedule.last_started()));
     for (after, until) in passed_over(schedule).into_iter().chain(overtaken) {
         if !times(server, id, after, until).await?.is_empty() {
             return Ok(Some("an action has overtaken times of an interrupted `finish`".into()));

@@ -14,7 +14,7 @@ use proto::temporal::api::workflowservice::v1::{PatchScheduleRequest, UpdateSche
 use tokio::time::{sleep, Instant};
 
 use super::requests::Requests;
-use super::{describe, Schedule};
+use super::{describe, failed_since, Schedule};
 use crate::condition::Condition;
 use crate::server::{Failed, Server};
 use crate::time_of;
@@ -38,7 +38,8 @@ pub async fn patch(
         changed.info().create_time == read.info().create_time,
         "the schedule {id:?} was created anew just before this command's request: pause it again if it was meant to be paused"
     );
-    let Some(requests) = Requests::read(server, id, read.read_at).await? else {
+    let since = if changed.follows_failures() { 0 } else { read.read_at };
+    let Some(requests) = Requests::read(server, id, since).await? else {
         ensure!(
             changed.is_paused_by_user() || changed.revision() == read.revision().map(|revision| revision + 1),
             "somebody has changed the schedule {id:?} at the same moment as this command: if they have paused it, pause it again"
@@ -70,8 +71,17 @@ async fn repeat_lost(
             read = describe(server, id).await?.unwrap_or(read);
         }
     }
-    let Some(note) = requests.overwritten_pause().filter(|_| !read.is_paused_by_user()) else { return Ok(Some(read)) };
-    let pause = if note.is_empty() { "Paused by a user" } else { note }.into();
+    if read.is_paused_by_user() {
+        return Ok(Some(read));
+    }
+    let mut note =
+        requests.overwritten_pause().map(|note| if note.is_empty() { "Paused by a user" } else { note }.into());
+    // A failure may have paused the schedule between two patches that unpause it.
+    if let Some(since) = requests.own_since().filter(|_| note.is_none() && read.follows_failures() && !read.is_paused())
+    {
+        note = failed_since(server, &read, since).await?;
+    }
+    let Some(pause) = note else { return Ok(Some(read)) };
     send(server, id, &read, SchedulePatch { pause, ..Default::default() }).await
 }
 

@@ -11,7 +11,7 @@ use tokio::time::sleep;
 
 use super::{before_delayed, describe, times, Schedule, Span, LAG_MAX};
 use crate::server::{Failed, Server};
-use crate::{now, rfc3339, runs, time_of};
+use crate::{now, rfc3339, runs};
 
 /// A span without any time. Its backfill makes Temporal fill the cache anew for the next one.
 pub const REFILL: Span = (SECOND / 2, SECOND / 2 + MILLISECOND);
@@ -84,8 +84,7 @@ pub async fn fate(
             break;
         }
         // Actions start in order.
-        let is_overtaken = next.is_some_and(|next| latest.has_started(next))
-            || latest.info().recent_actions.iter().filter(|action| time_of(action.schedule_time) > due).count() > 1;
+        let is_overtaken = next.is_some_and(|next| latest.last_started() >= next);
         let would_show = !latest.policies().keep_original_workflow_id && latest.read_at < due + RETENTION_MIN;
         if is_overtaken && would_show {
             return Ok(Fate::Skipped(due));

@@ -4,6 +4,7 @@ mod buffer;
 mod change;
 pub mod given_up;
 mod jitter;
+mod missed;
 mod note;
 mod pause;
 mod requests;
@@ -146,6 +147,11 @@ impl Schedule {
         self.info().recent_actions.iter().any(|action| time_of(action.schedule_time) == due)
     }
 
+    /// Returns the latest time among the recent actions, or 0.
+    fn last_started(&self) -> i64 {
+        self.info().recent_actions.iter().map(|action| time_of(action.schedule_time)).max().unwrap_or_default()
+    }
+
     fn jitter(&self) -> i64 {
         nanos_or_zero(self.described.schedule.as_ref().and_then(|schedule| schedule.spec.as_ref()?.jitter.as_ref()))
     }
@@ -276,22 +282,22 @@ pub async fn describe(server: &Server, id: &str) -> Result<Option<Schedule>, Fai
     }
     if let Some(pause) = schedule.pause.filter(|_| schedule.follows_failures()) {
         // A paused schedule ignores failures.
-        if let Some(failed) = failed_since(server, &schedule, pause.time - LAG_MAX).await? {
+        if let Some(note) = failed_since(server, &schedule, pause.time - LAG_MAX).await? {
             let state = schedule.described.schedule.get_or_insert_default().state.get_or_insert_default();
-            (state.paused, state.notes) = (true, format!("paused due to workflow failure: {failed}"));
+            (state.paused, state.notes) = (true, note);
         }
     }
     Ok(Some(schedule))
 }
 
-/// Returns the id of a workflow of the schedule that has failed or timed out since a time.
+/// Returns the note of a pause, if a workflow of the schedule has failed or timed out since a time.
 async fn failed_since(server: &Server, schedule: &Schedule, since: i64) -> Result<Option<String>, Failed> {
     for first in schedule.info().recent_actions.into_iter().filter_map(|action| action.start_workflow_result) {
         let has_failed = |run: &WorkflowExecutionInfo| {
             matches!(run.status(), Status::Failed | Status::TimedOut) && time_of(run.close_time) > since
         };
         if let Some(run) = runs::latest_of_chain(server, &first).await?.filter(has_failed) {
-            return Ok(Some(runs::execution(&run).workflow_id));
+            return Ok(Some(format!("paused due to workflow failure: {}", runs::execution(&run).workflow_id)));
         }
     }
     Ok(None)
@@ -326,12 +332,37 @@ async fn before_delayed(server: &Server, id: &str, schedule: &Schedule, time: i6
     Ok(due.into_iter().fold(earliest, i64::max))
 }
 
+/// Returns the nominal time until which Temporal has dealt with a schedule's times, if they have jitter. Everstep delays a time by
+/// another amount, so it could take one again that was due on Temporal.
+pub async fn handled_until(server: &Server, id: &str, schedule: &Schedule) -> Result<Option<i64>, Failed> {
+    if server.is_everstep() || schedule.jitter() <= 0 {
+        return Ok(None);
+    }
+    let info =
+        own_actions(server, id, schedule, schedule.for_import().info.unwrap_or_default(), schedule.taken_until())
+            .await?;
+    before_delayed(server, id, schedule, continues_after(&info, schedule.taken_until())).await.map(Some)
+}
+
+/// Leaves out the triggers after `since`, which can overtake a time that jitter delays.
+async fn own_actions(
+    server: &Server,
+    id: &str,
+    schedule: &Schedule,
+    mut info: ScheduleInfo,
+    since: i64,
+) -> Result<ScheduleInfo, Failed> {
+    if schedule.jitter() > 0 {
+        let own = all_times(server, id, since.saturating_sub(schedule.jitter()).max(0), now() + LAG_MAX).await?;
+        info.recent_actions.retain(|it| time_of(it.schedule_time) <= since || own.contains(&time_of(it.schedule_time)));
+    }
+    Ok(info)
+}
+
 /// Returns when a migration's pause has begun, if a user has since triggered or backfilled an action for a later time.
 async fn overtaken_since(server: &Server, id: &str, schedule: &Schedule) -> Result<Option<i64>, Failed> {
-    let latest = schedule.info().recent_actions.iter().map(|action| time_of(action.schedule_time)).max();
-    let Some((pause, latest)) = schedule.pause.zip(latest).filter(|(pause, latest)| *latest > pause.time) else {
-        return Ok(None);
-    };
+    let latest = schedule.last_started();
+    let Some(pause) = schedule.pause.filter(|pause| latest > pause.time) else { return Ok(None) };
     if let Some(paused) = scheduler::paused_at(server, id, pause.time).await? {
         return Ok((latest > paused).then_some(paused));
     }
@@ -346,15 +377,10 @@ pub async fn remains_after(
     server: &Server,
     id: &str,
     schedule: &Schedule,
-    mut info: ScheduleInfo,
+    info: ScheduleInfo,
     taken_until: i64,
 ) -> Result<i64, Failed> {
-    if schedule.jitter() > 0 {
-        // A trigger can overtake a time that jitter delays.
-        let own = all_times(server, id, taken_until.saturating_sub(schedule.jitter()).max(0), now() + LAG_MAX).await?;
-        info.recent_actions
-            .retain(|it| time_of(it.schedule_time) <= taken_until || own.contains(&time_of(it.schedule_time)));
-    }
+    let info = own_actions(server, id, schedule, info, taken_until).await?;
     let (after, began) =
         (continues_after(&info, taken_until), info.recent_actions.last().map_or(0, |it| time_of(it.actual_time)));
     let has_skipped = schedule.buffers_one() && info.buffer_size > 0 && began > after;

@@ -93,6 +93,12 @@ impl Requests {
         states.find(|(is_own, _)| !is_own).filter(|(_, state)| state.paused).map(|(_, state)| state.notes.as_str())
     }
 
+    /// Returns since when only the migration has set the schedule's state.
+    pub fn own_since(&self) -> Option<i64> {
+        let states = self.0.iter().filter(|request| request.state.is_some());
+        states.take_while(|request| request.is_own()).last().map(|request| request.time)
+    }
+
     /// Returns the user's patch or update that Temporal has dropped for the migration's latest.
     pub fn dropped(&self, is_update: bool) -> Option<&Request> {
         let of_kind = self.0.iter().filter(|request| request.is_update == is_update);

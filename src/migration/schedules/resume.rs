@@ -5,28 +5,22 @@
 //! were skipped after all, and gives the schedule its note back. A backfill ignores a limit of actions, so before each patch,
 //! an update deducts its times.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
 use futures::{StreamExt, TryStreamExt};
 use proto::everstep::migration_service::v1::ResumeScheduleRequest;
-use proto::temporal::api::schedule::v1::{BackfillRequest, ScheduleInfo, SchedulePatch, ScheduleState};
+use proto::temporal::api::schedule::v1::{BackfillRequest, SchedulePatch, ScheduleState};
 use statemachine::time::{timestamp, MILLISECOND, SECOND};
 use statemachine::Rule;
 use tokio::time::sleep;
 
-use super::jitter::{self, Fate};
+use super::missed::{self, Doubts};
 use super::note::Steps;
 use super::requests::Requests;
-use super::{
-    all_times, before_delayed, buffer, change, describe, overtaken_since, scheduler, times, Pause, Schedule, Span,
-    LAG_MAX, STEPS_MAX,
-};
+use super::{all_times, change, describe, jitter, Schedule, Span, STEPS_MAX};
 use crate::server::{Failed, Server};
-use crate::{now, rfc3339, runs, time_of};
-
-const BACKFILL: &str = "backfill what has no workflow";
+use crate::{now, runs};
 
 /// A schedule that needs the operator does not keep the others paused.
 pub async fn resume_all(server: &Server, ids: Vec<String>) -> anyhow::Result<()> {
@@ -81,11 +75,11 @@ pub(super) async fn resume(server: &Server, id: &str) -> anyhow::Result<()> {
                 change::patch(server, id, &schedule, of_failure).await?
             }
             (Some(pause), _) => {
-                make_up(server, id, &schedule, missed_in_pause(server, id, &schedule, pause, &mut doubts).await?)
+                make_up(server, id, &schedule, missed::in_pause(server, id, &schedule, pause, &mut doubts).await?)
                     .await?
             }
             (None, Some(after)) => {
-                let missed = missed_since(server, id, &schedule, after, &mut doubts).await?;
+                let missed = missed::since(server, id, &schedule, after, &mut doubts).await?;
                 make_up(server, id, &schedule, Vec::from_iter(missed)).await?
             }
         };
@@ -93,121 +87,9 @@ pub(super) async fn resume(server: &Server, id: &str) -> anyhow::Result<()> {
     bail!("the schedule {id:?} keeps changing, and is not resumed: run the command again")
 }
 
-/// What the operator must see to once a schedule is resumed.
-#[derive(Default)]
-struct Doubts(BTreeSet<String>);
-
-impl Doubts {
-    /// Prints it at once, because the next step removes its only trace, and the command may be killed then.
-    fn add(&mut self, doubt: String) {
-        if self.0.insert(doubt.clone()) {
-            eprintln!("{doubt}");
-        }
-    }
-
-    fn require_none(self, id: &str) -> anyhow::Result<()> {
-        ensure!(
-            self.0.is_empty(),
-            "the schedule {id:?} is resumed, but see to what is said above: no later command repeats that"
-        );
-        Ok(())
-    }
-}
-
 /// Waits for a moment early in a second. Times without jitter are whole seconds, so none is due during the next requests.
 async fn between_times() {
     sleep(Duration::from_nanos((SECOND + SECOND / 20 - now() % SECOND).unsigned_abs())).await;
-}
-
-/// Makes up for nothing where a user's request makes the times of the pause doubtful.
-async fn missed_in_pause(
-    server: &Server,
-    id: &str,
-    schedule: &Schedule,
-    pause: Pause,
-    doubts: &mut Doubts,
-) -> Result<Vec<Span>, Failed> {
-    let (overtaken, all) = (overtaken_since(server, id, schedule).await?, schedule.info());
-    let mut taken_until = pause.taken_until;
-    if all.buffer_size > 0 || schedule.hides_buffer(server) {
-        let paused = scheduler::paused_at(server, id, pause.time).await?.unwrap_or(pause.time);
-        taken_until = before_delayed(server, id, schedule, paused).await?;
-        if buffer::may_have_dropped(server, id, schedule, paused).await? {
-            doubts.add(format!(
-                "the schedule {id:?} may have dropped waiting times until {}: {BACKFILL}",
-                rfc3339(paused)
-            ));
-        }
-    }
-    // The pause may be older than a schedule that an export has created.
-    let mut info = ScheduleInfo { buffer_size: 0, create_time: None, ..schedule.info_as_paused() };
-    info.recent_actions.retain(|action| overtaken.is_none_or(|paused| time_of(action.schedule_time) <= paused));
-    let are_pushed_out =
-        overtaken.is_some() && info.recent_actions.is_empty() && all.action_count > all.recent_actions.len() as i64;
-    let (after, until) = (super::remains_after(server, id, schedule, info, taken_until).await?, now());
-    let is_overlapped = |(from, to): &Span| *to > after && *from < until;
-    let change = if schedule.has_new_spec() {
-        "changed its spec"
-    } else if scheduler::backfilled_by_users(server, id, pause.time).await?.iter().any(is_overlapped) {
-        "backfilled it"
-    } else if are_pushed_out {
-        "triggered it often"
-    } else {
-        let passed_over = buffer::passed_over(schedule).map(|(from, until)| (from, until.min(after)));
-        return Ok(Vec::from_iter(passed_over.into_iter().chain([(after, until.max(after))])));
-    };
-    let since = rfc3339(after);
-    doubts.add(format!("the schedule {id:?} skips the times of its pause from {since} on, because a user has {change} then: {BACKFILL}"));
-    Ok(vec![(until, until)])
-}
-
-/// Returns the times that the server has skipped since `after`, before it has handled the end of the pause.
-async fn missed_since(
-    server: &Server,
-    id: &str,
-    schedule: &Schedule,
-    after: i64,
-    doubts: &mut Doubts,
-) -> Result<Option<Span>, Failed> {
-    let from = before_delayed(server, id, schedule, after).await?;
-    let latest = now().saturating_add(schedule.jitter()).saturating_add(LAG_MAX);
-    let Some(&first) = times(server, id, from, latest).await?.first() else { return Ok(None) };
-    let mut doubt = |times| {
-        doubts.add(format!("{server} does not show whether the schedule {id:?} skips {times}: {BACKFILL}"));
-    };
-    let Some((ended, backfilled)) = scheduler::resumption(server, id, after).await? else {
-        if !schedule.has_started(first) && first <= schedule.read_at && schedule.actions_left() > 0 {
-            doubt(format!("its times from {} on", rfc3339(first)));
-        }
-        return Ok(None);
-    };
-    let until = match jitter::fate(server, id, schedule, ended, &backfilled).await? {
-        Fate::Taken => ended,
-        Fate::Skipped(due) => due,
-        Fate::Unknown(due) => {
-            doubt(format!("its time {}", rfc3339(due)));
-            ended
-        }
-    };
-    if schedule.state().limited_actions && schedule.counted_until.is_none() {
-        let first_backfilled =
-            backfilled.iter().find(|span| **span != jitter::REFILL).map_or(from, |(after, _)| *after);
-        let (missed, info) = (times(server, id, from, until).await?, schedule.info());
-        let started = info.recent_actions.iter().map(|action| time_of(action.schedule_time)).max().unwrap_or_default();
-        // The times that have waited since before the pause come first, and are not deducted yet.
-        let has_earlier = info.buffer_size > 0 && !times(server, id, started, first_backfilled).await?.is_empty();
-        let sure = if has_earlier { schedule.actions_left() } else { schedule.remaining_actions() };
-        let is_doubtful = (started > until || has_earlier) && sure < schedule.backfilled_times_max();
-        if let Some(lost) =
-            missed.get(sure).filter(|_| is_doubtful && (started > until || schedule.remaining_actions() > 0))
-        {
-            doubts.add(format!(
-                "the schedule {id:?} may use its last actions for other times than those from {} on",
-                rfc3339(*lost)
-            ));
-        }
-    }
-    Ok(Some((from, schedule.counted_until.unwrap_or(until))).filter(|(_, until)| first <= *until))
 }
 
 /// Takes the next step towards backfilling some spans, which are in order, and returns the schedule as it is then.

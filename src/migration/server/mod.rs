@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use anyhow::{anyhow, Context};
+use anyhow::{anyhow, ensure, Context};
 use everstep_base::client::{ApiChannel, ApiConnector, CLUSTER_HEADER, MIGRATION_CLIENT, TIME_HEADER};
 use everstep_base::rate_limit::Pacer;
 use parking_lot::Mutex;
@@ -114,6 +114,12 @@ impl Server {
         };
         let exists = server.describe_namespace().await?.is_some();
         if let format @ Some(_) = server.read_format().await? {
+            // This request names the cluster that the last answer has named. The deadlines of changes travel in the same way.
+            ensure!(
+                format == Some(0) || server.migration().await?.has_cluster_header,
+                "a proxy before {address} drops the gRPC metadata `everstep-*`, without which a late request could reopen a source: \
+                 let it pass that on in both directions, or connect directly"
+            );
             return Ok(Self { format, ..server });
         }
         let version =

@@ -7,6 +7,7 @@ use proto::everstep::migration::v1::{PutSchedule, RemoveSchedule};
 use proto::everstep::migration_service::v1::import_request::Item;
 use proto::everstep::migration_service::v1::{GetMigrationRequest, ImportedDeployment};
 use proto::temporal::api::common::v1::WorkflowExecution;
+use statemachine::Rule;
 
 use super::run::Copier;
 use crate::report::{Problem, Report};
@@ -35,7 +36,14 @@ pub async fn copy_schedules(
     report.counts.insert("schedules", 0);
     while let Some((id, copied)) = copied.try_next().await? {
         match copied {
-            Ok(Some(Sent { schedule, lacks_outcome })) => {
+            Ok(Some(Sent { schedule, lacks_outcome, lacks_format })) => {
+                if lacks_format {
+                    report.problem(Problem::new(
+                        "schedule",
+                        id,
+                        "it has jitter, so the target could take its latest time again until it has data format 4",
+                    ));
+                }
                 if lacks_outcome {
                     report.problem(Problem::new("schedule", id, "its latest workflow is gone, so its last result cannot be read, and the next workflow would get none"));
                 }
@@ -70,6 +78,7 @@ pub async fn copy_schedules(
 struct Sent {
     schedule: Schedule,
     lacks_outcome: bool,
+    lacks_format: bool,
 }
 
 /// Returns the schedule if the source has it, or the reason why it is refused.
@@ -89,7 +98,10 @@ async fn copy_schedule(
         let outcome = if is_needed { super::last_outcome::of(source, id, &schedule).await? } else { None };
         let (lacks_outcome, last) = (is_needed && outcome.is_none(), outcome.unwrap_or_default());
         let (described, taken_until) = (Some(Box::new(schedule.for_import())), schedule.taken_until());
+        let handled = schedules::handled_until(source, id, &schedule).await?;
+        let lacks_format = handled.is_some() && !copier.migration.target.has(Rule::ImportsNominalTimes);
         let put = PutSchedule {
+            handled: handled.unwrap_or_default(),
             schedule_id: id.into(),
             described,
             taken_until,
@@ -107,7 +119,7 @@ async fn copy_schedule(
             };
             copier.migration.target.call(trial).await?;
         }
-        anyhow::Ok(Some(Sent { schedule, lacks_outcome }))
+        anyhow::Ok(Some(Sent { schedule, lacks_outcome, lacks_format }))
     };
     let copied = match copied.await {
         Ok(sent) => Ok(sent),

@@ -11,7 +11,7 @@ use crate::op::NamespaceMetadata;
 use crate::reject::Decided;
 use crate::tables::RunKey;
 use crate::time::{nanos_of_timestamp, nanos_or_zero};
-use crate::{Context, Fault, Reject};
+use crate::{Context, Fault, Reject, Rule};
 
 /// Maximum number of recent and running workflows in a schedule's description.
 const ACTIONS_MAX: usize = 1000;
@@ -29,7 +29,9 @@ pub fn put(ctx: &mut Context<'_, '_>, namespace: &NamespaceMetadata, op: &PutSch
     let count = |count: i64| count.clamp(0, COUNT_MAX);
     let may_overlap = definition.policies.is_some_and(|policies| policies.overlap_policy() == Policy::AllowAll);
     let actions = actions(&info, may_overlap)?;
+    let handled = (ctx.has(Rule::ImportsNominalTimes) && op.handled > 0).then(|| op.handled.min(ctx.now));
     let row = Row {
+        handled: handled.unwrap_or_default(),
         namespace: Some(NamespaceMetadata { search_attributes: Default::default(), ..namespace.clone() }),
         schedule_id: op.schedule_id.clone(),
         create_request_id,
@@ -49,7 +51,7 @@ pub fn put(ctx: &mut Context<'_, '_>, namespace: &NamespaceMetadata, op: &PutSch
         overlap_skipped: count(info.overlap_skipped),
         buffer_dropped: count(info.buffer_dropped),
         dormant: true,
-        taken_until: continues_after(&info, op.taken_until).clamp(1, ctx.now.max(1)),
+        taken_until: handled.unwrap_or_else(|| continues_after(&info, op.taken_until)).clamp(1, ctx.now.max(1)),
         ..Default::default()
     };
     let schedule = Schedule { key, row };
@@ -131,7 +133,9 @@ pub fn wake(ctx: &mut Context<'_, '_>, key: RunKey) -> Decided<()> {
     (schedule.row.dormant, schedule.row.woken) = (false, ctx.now);
     // Jitter may delay an earlier nominal time until after `taken_until`.
     let jitter = nanos_or_zero(schedule.spec().jitter.as_ref()).max(0);
-    schedule.set_handled(schedule.row.taken_until.saturating_sub(jitter).max(schedule.row.create_time));
+    schedule.set_handled(
+        schedule.row.taken_until.saturating_sub(jitter).max(schedule.row.create_time).max(schedule.row.handled),
+    );
     action::ask_again(ctx, &schedule)?;
     advance::advance(ctx, schedule)
 }

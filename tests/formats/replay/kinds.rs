@@ -41,7 +41,17 @@ const ADDED: &[(&str, &[&str])] = &[
     ),
     (
         "0.4.0",
-        &["archive", "change_shards", "concurrency", "copy_limits", "put_settings", "retire_shard", "set_replicas"],
+        &[
+            "archive",
+            "change_shards",
+            "concurrency",
+            "copy_limits",
+            "put_settings",
+            "retire_shard",
+            "schedule.resume",
+            "schedule.suspend",
+            "set_replicas",
+        ],
     ),
 ];
 

@@ -125,6 +125,7 @@ pub fn import_schedule(world: &mut World, choices: &mut Choices<'_>) {
         schedule_id: row.schedule_id,
         described: Some(described.into()),
         taken_until,
+        handled: taken_until.saturating_neg(),
         ..Default::default()
     };
     propose(world, Change::PutSchedule(put));

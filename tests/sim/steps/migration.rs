@@ -125,6 +125,7 @@ impl Target<'_> {
                 schedule_id: schedule_id.clone(),
                 described,
                 taken_until: self.world.now,
+                handled: self.random.one_of([0, row.handled]),
                 ..Default::default()
             };
             self.step(Step::PutSchedule(put.clone()))?;
