@@ -26,6 +26,9 @@ pub const LIFETIME: Duration = Duration::from_secs(8);
 /// How long after the end of a condition a request that it has permitted may take effect.
 pub const EXPIRY: Duration = VALIDITY.saturating_add(LIFETIME).saturating_add(Duration::from_secs(1));
 
+/// How the errors begin that stem from a condition, and not from the server.
+pub const NOT_SENT: &str = "not sent";
+
 #[derive(Clone)]
 pub struct Condition {
     holds: Arc<dyn Fn() -> BoxFuture<'static, anyhow::Result<bool>> + Send + Sync>,
@@ -62,7 +65,9 @@ impl Condition {
         let now = crate::now();
         match checks.iter().all(|check| check.began.elapsed() <= validity) {
             true => Ok(now),
-            false => Err(Status::unavailable("not sent, because the check for other commands has taken too long")),
+            false => {
+                Err(Status::unavailable(format!("{NOT_SENT}, because the check for other commands has taken too long")))
+            }
         }
     }
 
@@ -74,8 +79,10 @@ impl Condition {
             return Ok(check);
         }
         let (began, earlier) = (Moment::now(), last.and_then(|check| check.fastest));
-        if !(self.holds)().await.map_err(|error| Status::failed_precondition(format!("not sent: {error:#}")))? {
-            return Err(Status::failed_precondition("not sent, because another command has taken the migration over"));
+        if !(self.holds)().await.map_err(|error| Status::failed_precondition(format!("{NOT_SENT}: {error:#}")))? {
+            return Err(Status::failed_precondition(format!(
+                "{NOT_SENT}, because another command has taken the migration over"
+            )));
         }
         let fastest = earlier.into_iter().chain([began.elapsed()]).min();
         Ok(*last.insert(Check { began, usual: earlier.unwrap_or_default(), fastest }))

@@ -13,6 +13,17 @@ const SCHEDULER_IDENTITY: &str = "temporal-scheduler-";
 /// Temporal closes many children at once in a workflow of its own.
 const CLOSE_POLICY_IDENTITY: &str = "temporal-sys-parent-close-policy-workflow";
 
+/// Returns the nominal time for which a schedule has started a run, unless that continues another.
+pub fn scheduled_time(history: &[HistoryEvent]) -> Option<i64> {
+    let A::WorkflowExecutionStartedEventAttributes(started) = history.first()?.attributes.as_ref()? else {
+        return None;
+    };
+    let attributes = started.search_attributes.as_ref().filter(|_| started.continued_execution_run_id.is_empty())?;
+    let time: String =
+        serde_json::from_slice(&attributes.indexed_fields.get("TemporalScheduledStartTime")?.data).ok()?;
+    chrono::DateTime::parse_from_rfc3339(&time).ok()?.timestamp_nanos_opt()
+}
+
 /// Returns whether only a worker or a client can have caused an event. A server without either still fires timers, passes
 /// messages between workflows, and starts retries, children and scheduled workflows.
 pub fn is_from_outside(event: &HistoryEvent) -> bool {

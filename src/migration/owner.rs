@@ -172,7 +172,7 @@ pub async fn reopen(source: &Server, target: &Server, own: i64) -> anyhow::Resul
     }
     let successor = successor(source).await?;
     if successor.is_none() {
-        resume(source).await?;
+        resume(source, false).await?;
     }
     Ok(successor)
 }
@@ -181,8 +181,10 @@ pub async fn reopen(source: &Server, target: &Server, own: i64) -> anyhow::Resul
 pub async fn reopen_by_force(source: &Server) -> anyhow::Result<()> {
     let seen = successor(source).await?;
     let mut closed = while_successor(source, [None, seen]);
+    let mut may_open_later = false;
     if let Some(seen) = seen {
         if !is_cut_for(source, seen).await? {
+            may_open_later = true;
             // A later `finish` for the same copy shows only in its cut.
             closed = closed
                 .only_while(Condition::new(source, move |source| async move { Ok(!is_cut_for(&source, seen).await?) }));
@@ -201,18 +203,19 @@ pub async fn reopen_by_force(source: &Server) -> anyhow::Result<()> {
             }
         }
     }
-    resume(source).await
+    resume(source, may_open_later).await
 }
 
-/// Takes back what `finish` has done to the source's task queues and schedules.
-async fn resume(source: &Server) -> anyhow::Result<()> {
+/// Takes back what `finish` has done to the source's task queues and schedules. If the target `may_open_later`, this also outlasts
+/// the request for that.
+async fn resume(source: &Server, may_open_later: bool) -> anyhow::Result<()> {
     let open = while_successor(source, [None]);
     if !source.is_everstep() && !all_data(source).await?.keys().any(|key| key.starts_with(KEY_PREFIX)) {
         // No `finish` has written to this namespace's data, or may.
         return schedules::resume_all(&open, schedules::ids(source).await?).await;
     }
     let (turn, ids) = (Turn::take(&open).await?, schedules::ids(source).await);
-    if !ids.as_ref().is_ok_and(Vec::is_empty) || !fence::recorded(source).await?.is_empty() {
+    if may_open_later || !ids.as_ref().is_ok_and(Vec::is_empty) || !fence::recorded(source).await?.is_empty() {
         turn.begin().await;
     }
     let reopened = fence::reopen(&turn.server).await;

@@ -179,6 +179,28 @@ async def a_failure_between_the_requests_of_undo_pauses_the_schedule(case):
     assert await is_paused()
 
 
+async def waiting_times_get_their_share_of_a_limit(case):
+    await case.pause(policy=sdk.SchedulePolicy(overlap=sdk.ScheduleOverlapPolicy.BUFFER_ALL), limit=8, timeout=None)
+    await case.commands.run(*UNDO)
+    for _ in range(8):
+        await run_task(case.client, "jobs", COMPLETE)
+    await case.assert_each_time_has_run_once(8)
+
+
+async def verify_names_what_a_schedule_has_started_after_the_hand_over(case):
+    async def has_started_more():
+        return len(await case.times()) > moved
+
+    await case.create(timeout=None)
+    await case.schedule.pause()
+    await case.commands.run(*FINISH)
+    moved = len(await case.times())
+    await case.schedule.unpause()
+    await eventually(has_started_more)
+    await case.schedule.pause()
+    assert "a schedule has started it" in str(await case.commands.run("import verify", "--allow-uncertain", code=1))
+
+
 async def a_new_spec_during_the_pause_is_named(case):
     def shift(it):
         it.description.schedule.spec.intervals[0].offset = timedelta(seconds=1)
@@ -269,6 +291,8 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         a_trigger_during_the_pause_hides_no_time,
         the_target_takes_no_time_again_that_jitter_has_delayed_less,
         a_failure_between_the_requests_of_undo_pauses_the_schedule,
+        waiting_times_get_their_share_of_a_limit,
+        verify_names_what_a_schedule_has_started_after_the_hand_over,
         a_new_spec_during_the_pause_is_named,
         a_stale_update_is_named_and_repeats_no_time,
         a_backfill_in_progress_is_refused,

@@ -185,6 +185,24 @@ def test_a_late_cut_does_not_hide_that_the_source_has_served(tmp_path):
         assert b"has been reopened" in errors
 
 
+def test_a_late_hand_over_does_not_open_the_target_after_a_forced_undo(tmp_path):
+    finish_import = b"\x62\x1d\x08"
+
+    async def overtake():
+        with Held(target, "ChangeMigration", "late", finish_import) as relay:
+            finish = await Commands(source, relay, "n").start("export finish")
+            assert await asyncio.to_thread(relay.has_arrived.wait, PATIENCE)
+            finish.kill()
+            await finish.communicate()
+            await Commands(source, target, "n").run("export undo", "--force", "--yes")
+            relay.is_released.set()
+            assert await asyncio.to_thread(relay.has_passed.wait, PATIENCE)
+        assert "NOT finished" in (await Commands(source, target, "n").run("export verify"))["result"]
+
+    with Everstep(tmp_path / "source", "--namespace", "n") as source, Everstep(tmp_path / "target") as target:
+        asyncio.run(overtake())
+
+
 def test_a_stalled_forced_undo_leaves_a_later_hand_over_alone(tmp_path):
     async def overtake():
         with Held(source, "ChangeMigration", "answer") as relay:

@@ -130,16 +130,21 @@ async fn difference(server: &Server, id: &str, schedule: &Schedule) -> Result<Op
     })
 }
 
+/// Returns when the last pass, which began at `cut`, has read a schedule at the earliest. It does so once the schedule is paused.
+pub async fn moved_at(server: &Server, id: &str, schedule: &Schedule, cut: i64) -> Result<i64, Failed> {
+    let Some(pause) = schedule.pause else { return Ok(cut) };
+    Ok(scheduler::paused_at(server, id, pause.time).await?.unwrap_or(pause.time).max(cut))
+}
+
 /// Returns whether the source has taken actions after the hand-over, which may wait there without a workflow.
 pub async fn has_late_actions(server: &Server, id: &str, schedule: &Schedule, cut: i64) -> Result<bool, Failed> {
     let (info, paused) = (schedule.info(), schedule.pause.map_or(cut, |pause| pause.time));
-    let handled = scheduler::paused_at(server, id, paused).await?;
-    if scheduler::was_given_actions(server, id, handled.unwrap_or(paused)).await? {
+    if scheduler::was_given_actions(server, id, moved_at(server, id, schedule, cut).await?).await? {
         return Ok(true);
     }
     if info.buffer_size == 0 {
         return Ok(false);
     }
-    let until = handled.unwrap_or(paused + LAG_MAX);
+    let until = scheduler::paused_at(server, id, paused).await?.unwrap_or(paused + LAG_MAX);
     Ok(info.buffer_size > times(server, id, continues_after(&info, paused), until).await?.len() as i64)
 }

@@ -6,6 +6,7 @@ use anyhow::ensure;
 use proto::temporal::api::schedule::v1::ScheduleInfo;
 
 use super::jitter::{self, Fate};
+use super::requests::Requests;
 use super::{before_delayed, buffer, overtaken_since, scheduler, times, Pause, Schedule, Span, LAG_MAX};
 use crate::server::{Failed, Server};
 use crate::{now, rfc3339, time_of};
@@ -75,14 +76,15 @@ pub async fn in_pause(
     Ok(vec![(until, until)])
 }
 
-/// Returns the times that the server has skipped since `after`, before it has handled the end of the pause.
+/// Returns the times that the server has skipped since `after`, before it has handled the end of the pause, and how many actions
+/// the schedule's limit has left for them.
 pub async fn since(
     server: &Server,
     id: &str,
     schedule: &Schedule,
     after: i64,
     doubts: &mut Doubts,
-) -> Result<Option<Span>, Failed> {
+) -> Result<Option<(Span, usize)>, Failed> {
     let from = before_delayed(server, id, schedule, after).await?;
     let latest = now().saturating_add(schedule.jitter()).saturating_add(LAG_MAX);
     let Some(&first) = times(server, id, from, latest).await?.first() else { return Ok(None) };
@@ -103,32 +105,38 @@ pub async fn since(
             ended
         }
     };
+    let (span, mut left) = ((from, schedule.counted_until.unwrap_or(until)), usize::MAX);
     if schedule.state().limited_actions && schedule.counted_until.is_none() {
         let began = backfilled.iter().find(|span| **span != jitter::REFILL).map_or(from, |(after, _)| *after);
-        if let Some(lost) = first_displaced(server, id, schedule, (from, until), began).await? {
-            doubts.add(format!(
-                "the schedule {id:?} may use its last actions for other times than those from {} on",
-                rfc3339(lost)
-            ));
-        }
+        left = actions_left(server, id, schedule, (span, began), doubts).await?;
     }
-    Ok(Some((from, schedule.counted_until.unwrap_or(until))).filter(|(_, until)| first <= *until))
+    Ok((first <= span.1).then_some((span, left)))
 }
 
-/// Returns the first time in a span for which the limit may have no action left, although that time comes before others that get one.
-/// The backfill of the pause has `began` at a time.
-async fn first_displaced(
+/// Returns how many actions the limit has left for a span, after a backfill of the pause from `began` on. Of the waiting times, those
+/// of that backfill are deducted already, and later ones must give way. Only those from before the pause come first.
+async fn actions_left(
     server: &Server,
     id: &str,
     schedule: &Schedule,
-    (after, until): Span,
-    began: i64,
-) -> Result<Option<i64>, Failed> {
+    ((after, until), began): (Span, i64),
+    doubts: &mut Doubts,
+) -> Result<usize, Failed> {
     let started = schedule.last_started();
-    // Times that have waited since before the pause are not deducted yet.
-    let has_earlier = schedule.info().buffer_size > 0 && !times(server, id, started, began).await?.is_empty();
-    let left = if has_earlier { schedule.actions_left() } else { schedule.remaining_actions() };
-    let is_out_of_order = started > until || has_earlier && schedule.remaining_actions() > 0;
-    let missed = times(server, id, after, until).await?;
-    Ok(missed.get(left).copied().filter(|_| is_out_of_order && left < schedule.backfilled_times_max()))
+    let earlier = times(server, id, started, began).await?.len().min(schedule.info().buffer_size as usize);
+    let left = schedule.remaining_actions().saturating_sub(earlier);
+    if let Some(lost) =
+        times(server, id, after, until).await?.get(left).filter(|_| left < schedule.backfilled_times_max())
+    {
+        // Earlier times that were backfilled need no action.
+        let may_be_more =
+            earlier > 0 && Requests::read(server, id, 0).await?.is_none_or(|all| all.has_backfilled((started, began)));
+        if started > until || may_be_more && schedule.remaining_actions() > 0 {
+            let lost = rfc3339(*lost);
+            doubts.add(format!(
+                "the schedule {id:?} may use its last actions for later times instead of those from {lost} on"
+            ));
+        }
+    }
+    Ok(left)
 }

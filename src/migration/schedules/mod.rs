@@ -26,7 +26,7 @@ use statemachine::schedule::import::continues_after;
 pub use statemachine::schedule::suspend::Pause;
 use statemachine::time::{nanos_of_timestamp, nanos_or_zero, timestamp, MILLISECOND, SECOND};
 
-pub use self::buffer::{has_late_actions, report_buffer};
+pub use self::buffer::{has_late_actions, moved_at, report_buffer};
 use self::note::Steps;
 pub use self::pause::pause;
 pub use self::resume::resume_all;

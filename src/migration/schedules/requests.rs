@@ -9,7 +9,7 @@ use proto::temporal::api::schedule::v1::{SchedulePatch, ScheduleState};
 use proto::temporal::api::workflowservice::v1::GetWorkflowExecutionHistoryReverseRequest;
 use proto::temporal::server::api::adminservice::v1::FullUpdateRequest;
 
-use super::{scheduler, Pause, LAG_MAX};
+use super::{scheduler, Pause, Span, LAG_MAX};
 use crate::server::{Failed, Server};
 use crate::time_of;
 
@@ -105,6 +105,11 @@ impl Requests {
         let mut earlier = of_kind.skip_while(|request| !request.is_own());
         let task = earlier.next()?.task;
         earlier.next().filter(|request| request.task == task && !request.is_own())
+    }
+
+    pub fn has_backfilled(&self, (after, until): Span) -> bool {
+        let mut all = self.patches().flat_map(|request| &request.patch.backfill_request);
+        all.any(|backfill| time_of(backfill.start_time) < until && time_of(backfill.end_time) > after)
     }
 
     pub fn last_own_patch(&self) -> Option<&Request> {

@@ -75,12 +75,12 @@ pub(super) async fn resume(server: &Server, id: &str) -> anyhow::Result<()> {
                 change::patch(server, id, &schedule, of_failure).await?
             }
             (Some(pause), _) => {
-                make_up(server, id, &schedule, missed::in_pause(server, id, &schedule, pause, &mut doubts).await?)
-                    .await?
+                let spans = missed::in_pause(server, id, &schedule, pause, &mut doubts).await?;
+                make_up(server, id, &schedule, spans, schedule.actions_left()).await?
             }
             (None, Some(after)) => {
-                let missed = missed::since(server, id, &schedule, after, &mut doubts).await?;
-                make_up(server, id, &schedule, Vec::from_iter(missed)).await?
+                let (span, left) = missed::since(server, id, &schedule, after, &mut doubts).await?.unzip();
+                make_up(server, id, &schedule, Vec::from_iter(span), left.unwrap_or_default()).await?
             }
         };
     }
@@ -92,16 +92,18 @@ async fn between_times() {
     sleep(Duration::from_nanos((SECOND + SECOND / 20 - now() % SECOND).unsigned_abs())).await;
 }
 
-/// Takes the next step towards backfilling some spans, which are in order, and returns the schedule as it is then.
+/// Takes the next step towards backfilling some spans, which are in order, and returns the schedule as it is then. Its limit
+/// has `left` actions for them.
 async fn make_up(
     server: &Server,
     id: &str,
     schedule: &Schedule,
     mut spans: Vec<Span>,
+    left: usize,
 ) -> anyhow::Result<Option<Schedule>> {
     let (state, until) = (schedule.state(), schedule.counted_until.or(spans.last().map(|(_, until)| *until)));
     if state.limited_actions && schedule.counted_until.is_none() {
-        if let Some((count, counted_until)) = count(server, id, schedule, &spans).await? {
+        if let Some((count, counted_until)) = count(server, id, schedule, &spans, left).await? {
             let steps = Steps {
                 pause: schedule.pause,
                 resumed_after: schedule.resumed_after,
@@ -112,7 +114,7 @@ async fn make_up(
             let state = ScheduleState { notes, remaining_actions, ..schedule.stored.clone() };
             return change::update(server, id, schedule, state).await;
         }
-        spans.retain(|_| left(schedule) > 0);
+        spans.retain(|_| left > 0);
     }
     let spans = (schedule.pause.is_some() && schedule.jitter() > 0).then_some(jitter::REFILL).into_iter().chain(spans);
     let spans = spans.map(|(after, end)| (after + MILLISECOND, end.min(until.unwrap_or(end))));
@@ -127,23 +129,18 @@ async fn make_up(
     change::patch(server, id, schedule, patch).await
 }
 
-/// Returns how many actions the limit allows a backfill. Before the pause ends, the waiting times are earlier than the missed ones.
-/// Afterwards they are deducted already, or later.
-fn left(schedule: &Schedule) -> usize {
-    if schedule.pause.is_some() {
-        schedule.actions_left()
-    } else {
-        schedule.remaining_actions()
-    }
-}
-
 /// Returns how many workflows a backfill of some spans may start within the schedule's limit, if any, and where it must end.
-async fn count(server: &Server, id: &str, schedule: &Schedule, spans: &[Span]) -> Result<Option<(i64, i64)>, Failed> {
+async fn count(
+    server: &Server,
+    id: &str,
+    schedule: &Schedule,
+    spans: &[Span],
+    left: usize,
+) -> Result<Option<(i64, i64)>, Failed> {
     let mut missed = Vec::new();
     for (after, until) in spans {
         missed.extend(all_times(server, id, *after, *until).await?);
     }
-    let left = left(schedule);
     let starts = missed.len().min(schedule.backfilled_times_max());
     let until = if starts > left { missed[..left].last() } else { spans.last().map(|(_, until)| until) };
     Ok(until.filter(|_| starts > 0).map(|until| (starts.min(left) as i64, *until)))

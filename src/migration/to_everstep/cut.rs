@@ -25,6 +25,7 @@ use super::{
     begin, copier, namespace, record, require_movable, require_no_hand_over, rewind, standalone, standing, with_copies,
     Standing,
 };
+use crate::condition::{Condition, NOT_SENT};
 use crate::lists::Pages;
 use crate::progress::Progress;
 use crate::references::References;
@@ -145,8 +146,9 @@ async fn hand_over(
         return prepared.map(|_| None);
     }
     let finish = FinishImport { closed_since: began - MESSAGE_TIME, began, claim: claim.id };
-    match target.change_import(epoch, Kind::FinishImport(finish)).await {
-        Err(refused) if refused.is_failed_precondition() => {
+    match while_closed(migration, epoch).change_import(epoch, Kind::FinishImport(finish)).await {
+        // If a later attempt was not sent, an earlier one may have opened the target.
+        Err(refused) if refused.is_failed_precondition() && !refused.status.message().starts_with(NOT_SENT) => {
             give_up(migration, claim, &turn).await;
             Err(refused.into())
         }
@@ -154,6 +156,15 @@ async fn hand_over(
             .map(|_| Some(epoch))
             .context("unless an `undo` has run meanwhile, the source stays closed until you run `finish` or `undo`"),
     }
+}
+
+/// Returns the target for the request that opens it, which must not arrive long after a forced `undo` has reopened the source.
+fn while_closed(migration: &Arc<Migration>, epoch: i64) -> Server {
+    let both = migration.clone();
+    migration.target.only_while(Condition::new(&migration.source, move |_| {
+        let both = both.clone();
+        async move { owner::may_take_over(&both, epoch).await }
+    }))
 }
 
 async fn give_up(migration: &Migration, claim: Claim, turn: &Turn) {

@@ -259,7 +259,11 @@ async fn compare_run(
         // The source goes on starting retries and cron runs, which have never had a worker.
         let is_echo = !later.iter().any(events::is_from_outside)
             && matches!(phase, Phase::Finished(cut) | Phase::Cut(cut) if time_of(original.info.start_time) > cut);
-        return Ok(if has_expired || is_echo {
+        let is_scheduled_later =
+            matches!(phase, Phase::Finished(cut) | Phase::Cut(cut) if events::scheduled_time(&history) > Some(cut));
+        return Ok(if is_scheduled_later {
+            Verdict::Differs("a schedule has started it at the source after the hand-over".into())
+        } else if has_expired || is_echo {
             Verdict::Skipped
         } else {
             Verdict::Differs("the target does not have it".into())

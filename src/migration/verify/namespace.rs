@@ -156,7 +156,8 @@ async fn compare_schedules(
             Some(_) if phase != Phase::Copying && !original.is_paused() => {
                 report.problem(Problem::new("schedule", &id, "it is running at the source too"));
             }
-            Some(_) if matches!(phase, Phase::Finished(cut) | Phase::Cut(cut) if changed > cut) => {
+            Some(_) if matches!(phase, Phase::Finished(cut) | Phase::Cut(cut) if changed > cut && changed > schedules::moved_at(source, &id, &original, cut).await?) =>
+            {
                 report.problem(Problem::new("schedule", &id, "it was updated at the source after the hand-over"));
             }
             Some(copy) if phase != Phase::Copying && copy.pause.is_some() && !copy.state().paused => {
