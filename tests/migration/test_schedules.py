@@ -201,6 +201,19 @@ async def verify_names_what_a_schedule_has_started_after_the_hand_over(case):
     assert "a schedule has started it" in str(await case.commands.run("import verify", "--allow-uncertain", code=1))
 
 
+async def verify_doubts_a_backfilled_time_that_starts_on_both_sides(case):
+    async def has_started_another():
+        return len(await case.times()) > 1
+
+    await case.pause(policy=sdk.SchedulePolicy(overlap=sdk.ScheduleOverlapPolicy.BUFFER_ALL), timeout=None)
+    await case.commands.run(*UNDO, "--force")
+    await case.commands.run(*FINISH)
+    (running,) = (await case.schedule.describe()).info.running_actions
+    await case.client.get_workflow_handle(running.workflow_id).terminate()
+    await eventually(has_started_another)
+    assert "has started this waiting time" in str(await case.commands.run("import verify", code=1))
+
+
 async def a_new_spec_during_the_pause_is_named(case):
     def shift(it):
         it.description.schedule.spec.intervals[0].offset = timedelta(seconds=1)
@@ -233,7 +246,9 @@ async def a_backfill_in_progress_is_refused(case):
         return (await case.schedule.describe()).info.num_actions > 20
 
     await eventually(has_begun)
-    assert "a backfill is in progress" in str(await case.commands.run("import check", code=1))
+    (problem,) = (await case.commands.run("import check", code=1))["problems"]
+    # Some of its actions may be waiting at that moment, which is reported first.
+    assert "a backfill is in progress" in problem["reason"] or "triggered, backfilled" in problem["reason"]
     await case.schedule.delete()
 
 
@@ -293,6 +308,7 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         a_failure_between_the_requests_of_undo_pauses_the_schedule,
         waiting_times_get_their_share_of_a_limit,
         verify_names_what_a_schedule_has_started_after_the_hand_over,
+        verify_doubts_a_backfilled_time_that_starts_on_both_sides,
         a_new_spec_during_the_pause_is_named,
         a_stale_update_is_named_and_repeats_no_time,
         a_backfill_in_progress_is_refused,

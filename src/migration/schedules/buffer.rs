@@ -13,9 +13,11 @@ use crate::report::Problem;
 use crate::server::Failed;
 use crate::{now, time_of, Report, Server};
 
-/// A backfill on Temporal counts as in progress if it has started so many workflows within that time.
+/// A backfill on Temporal counts as in progress if it starts so many workflows within that time, each for a time well in the past.
 const BACKFILLED_MIN: usize = 5;
-const BACKFILL_GAP_MAX: i64 = 3 * SECOND;
+const BACKFILL_GAP_MAX: i64 = 10 * SECOND;
+const LATE_MIN: i64 = 3 * SECOND;
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Counts the times that wait for a schedule's running workflow.
 pub async fn waiting_times(server: &Server, id: &str, schedule: &Schedule) -> Result<usize, Failed> {
@@ -72,19 +74,25 @@ async fn is_backfilling(server: &Server, id: &str, schedule: &Schedule) -> Resul
     if server.is_everstep() {
         return server.has_backfills(id).await;
     }
-    let is_busy = |schedule: &Schedule| {
-        let late_just_now = schedule.info().recent_actions.into_iter().filter(|action| {
-            let started = time_of(action.actual_time);
-            started > schedule.read_at - BACKFILL_GAP_MAX && started > time_of(action.schedule_time) + BACKFILL_GAP_MAX
-        });
-        late_just_now.count() >= BACKFILLED_MIN
+    let is_busy_since = |schedule: &Schedule, since: i64| {
+        let late = schedule
+            .info()
+            .recent_actions
+            .into_iter()
+            .filter(|action| time_of(action.actual_time) > since.max(time_of(action.schedule_time) + LATE_MIN));
+        late.count() >= BACKFILLED_MIN
     };
-    if !is_busy(schedule) {
-        return Ok(false);
+    // One that has just ended starts no more.
+    let mut is_busy = is_busy_since(schedule, schedule.read_at - 2 * BACKFILL_GAP_MAX);
+    let since = now() + LATE_MIN;
+    while is_busy {
+        sleep(POLL_INTERVAL).await;
+        if describe(server, id).await?.is_some_and(|later| is_busy_since(&later, since)) {
+            return Ok(true);
+        }
+        is_busy = now() < since + BACKFILL_GAP_MAX;
     }
-    // It may have just ended.
-    sleep(Duration::from_nanos(2 * BACKFILL_GAP_MAX.unsigned_abs())).await;
-    Ok(describe(server, id).await?.as_ref().is_some_and(is_busy))
+    Ok(false)
 }
 
 async fn difference(server: &Server, id: &str, schedule: &Schedule) -> Result<Option<String>, Failed> {

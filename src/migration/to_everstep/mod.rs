@@ -97,7 +97,7 @@ pub(super) async fn unfinished(migration: &Migration) -> anyhow::Result<state::N
 }
 
 fn finished(migration: &Migration) -> String {
-    format!("`finish` has ended, and {} owns the namespace; an export from there moves it back", migration.target)
+    format!("`finish` has ended, and {} owns the namespace; an export from there moves it back once the source's namespace is deleted", migration.target)
 }
 
 /// Fails if the source is too old, or if this target or another has taken over.

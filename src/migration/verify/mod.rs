@@ -255,20 +255,7 @@ async fn compare_run(
     let has_expired = has_expired(migration, time_of(original.info.close_time));
     let later = history.get(moved..).unwrap_or_default();
     let is_handed_over = matches!(phase, Phase::Finished(_) | Phase::Cut(_));
-    let Some(copy) = copy else {
-        // The source goes on starting retries and cron runs, which have never had a worker.
-        let is_echo = !later.iter().any(events::is_from_outside)
-            && matches!(phase, Phase::Finished(cut) | Phase::Cut(cut) if time_of(original.info.start_time) > cut);
-        let is_scheduled_later =
-            matches!(phase, Phase::Finished(cut) | Phase::Cut(cut) if events::scheduled_time(&history) > Some(cut));
-        return Ok(if is_scheduled_later {
-            Verdict::Differs("a schedule has started it at the source after the hand-over".into())
-        } else if has_expired || is_echo {
-            Verdict::Skipped
-        } else {
-            Verdict::Differs("the target does not have it".into())
-        });
-    };
+    let Some(copy) = copy else { return Ok(without_copy(phase, &original, &history, has_expired)) };
     if let Some(task) = unrecorded::late_task(migration, phase, &original, &history, moved) {
         return Ok(Verdict::Differs(format!("a worker has run its {task} at the source after the hand-over")));
     }
@@ -318,6 +305,25 @@ fn history_difference(
 /// Returns whether a copy is open, or has closed since the hand-over.
 fn has_gone_on(phase: Phase, copy: &Described) -> bool {
     copy.is_open() || matches!(phase, Phase::Finished(cut) if time_of(copy.info.close_time) > cut)
+}
+
+fn without_copy(phase: Phase, original: &Described, history: &[HistoryEvent], has_expired: bool) -> Verdict {
+    let missing = if has_expired { Verdict::Skipped } else { Verdict::Differs("the target does not have it".into()) };
+    let (Phase::Finished(cut) | Phase::Cut(cut)) = phase else { return missing };
+    if time_of(original.info.start_time) <= cut || history.iter().any(events::is_from_outside) {
+        return missing;
+    }
+    match events::scheduled_time(history) {
+        Some(time) if time > cut => {
+            Verdict::Differs("a schedule has started it at the source after the hand-over".into())
+        }
+        // A pause does not hold back a time that waits as part of a backfill.
+        Some(_) => Verdict::Uncertain(
+            "the source has started this waiting time of a schedule too, so no worker must be left there",
+        ),
+        // The source goes on starting retries and cron runs, which have never had a worker.
+        None => Verdict::Skipped,
+    }
 }
 
 fn without_original(phase: Phase, copy: Option<Described>) -> Verdict {
