@@ -21,7 +21,7 @@ pub fn scheduled_time(history: &[HistoryEvent]) -> Option<i64> {
     let attributes = started.search_attributes.as_ref().filter(|_| started.continued_execution_run_id.is_empty())?;
     let time: String =
         serde_json::from_slice(&attributes.indexed_fields.get("TemporalScheduledStartTime")?.data).ok()?;
-    chrono::DateTime::parse_from_rfc3339(&time).ok()?.timestamp_nanos_opt()
+    crate::parse_rfc3339(&time)
 }
 
 /// Returns whether only a worker or a client can have caused an event. A server without either still fires timers, passes

@@ -210,6 +210,10 @@ fn time_of(time: Option<prost_types::Timestamp>) -> i64 {
     time.as_ref().map_or(0, statemachine::time::nanos_of_timestamp)
 }
 
+fn parse_rfc3339(time: &str) -> Option<i64> {
+    chrono::DateTime::parse_from_rfc3339(time).ok()?.timestamp_nanos_opt()
+}
+
 fn rfc3339(time: i64) -> String {
     chrono::DateTime::from_timestamp_nanos(time).to_rfc3339_opts(chrono::SecondsFormat::AutoSi, true)
 }

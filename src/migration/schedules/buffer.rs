@@ -8,7 +8,7 @@ use statemachine::schedule::import::continues_after;
 use statemachine::time::{MILLISECOND, SECOND};
 use tokio::time::sleep;
 
-use super::{all_times, describe, overtaken_since, scheduler, times, Schedule, LAG_MAX};
+use super::{all_times, describe, overtaken_since, scheduler, times, Schedule, Span, LAG_MAX};
 use crate::report::Problem;
 use crate::server::Failed;
 use crate::{now, time_of, Report, Server};
@@ -32,7 +32,7 @@ pub async fn waiting_times(server: &Server, id: &str, schedule: &Schedule) -> Re
 
 /// Returns the span of times that a migration's pause has dropped, although a later action has started since. A pause does
 /// not hold back actions that were backfilled or triggered.
-pub fn passed_over(schedule: &Schedule) -> Option<(i64, i64)> {
+pub fn passed_over(schedule: &Schedule) -> Option<Span> {
     let (pause, info) =
         (schedule.pause.filter(|_| schedule.policies().overlap_policy() == Policy::BufferAll)?, schedule.info());
     let at = info.recent_actions.iter().position(|action| time_of(action.actual_time) > pause.time)?;

@@ -64,7 +64,7 @@ async fn repeat_lost(
     mut read: Schedule,
     requests: &Requests,
 ) -> anyhow::Result<Option<Schedule>> {
-    if let Some(dropped) = requests.dropped(false) {
+    if let Some(dropped) = requests.dropped_patch() {
         let actions = SchedulePatch { pause: String::new(), unpause: String::new(), ..dropped.patch.clone() };
         if actions != SchedulePatch::default() {
             request(server, id, actions, &dropped.identity, &dropped.time.to_string()).await?;

@@ -6,7 +6,7 @@ use statemachine::schedule::suspend::{Pause, NOTE_SEPARATOR};
 use statemachine::schedule::NOTES_BYTES_MAX;
 use statemachine::text::truncate;
 
-use crate::rfc3339;
+use crate::{parse_rfc3339, rfc3339};
 
 const RESUMED: &str = "Being resumed by everstep, which has made up for the times until ";
 const COUNTED: &str = "Counted until ";
@@ -52,7 +52,7 @@ fn wrap(prefix: &str, time: Option<i64>, note: String) -> String {
 
 fn unwrap<'n>(prefix: &str, note: &'n str) -> Option<(i64, &'n str)> {
     let (time, rest) = note.strip_prefix(prefix)?.split_once(NOTE_SEPARATOR)?;
-    Some((chrono::DateTime::parse_from_rfc3339(time).ok()?.timestamp_nanos_opt()?, rest))
+    Some((parse_rfc3339(time)?, rest))
 }
 
 #[cfg(test)]

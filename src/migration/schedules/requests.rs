@@ -99,8 +99,16 @@ impl Requests {
         states.take_while(|request| request.is_own()).last().map(|request| request.time)
     }
 
-    /// Returns the user's patch or update that Temporal has dropped for the migration's latest.
-    pub fn dropped(&self, is_update: bool) -> Option<&Request> {
+    /// Returns the user's patch that Temporal has dropped for the migration's latest.
+    pub fn dropped_patch(&self) -> Option<&Request> {
+        self.dropped(false)
+    }
+
+    pub fn has_dropped_update(&self) -> bool {
+        self.dropped(true).is_some()
+    }
+
+    fn dropped(&self, is_update: bool) -> Option<&Request> {
         let of_kind = self.0.iter().filter(|request| request.is_update == is_update);
         let mut earlier = of_kind.skip_while(|request| !request.is_own());
         let task = earlier.next()?.task;

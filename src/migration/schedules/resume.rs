@@ -62,7 +62,7 @@ pub(super) async fn resume(server: &Server, id: &str) -> anyhow::Result<()> {
             ));
         }
         if schedule.counted_until.is_some()
-            && Requests::read(server, id, 0).await?.is_some_and(|all| all.dropped(true).is_some())
+            && Requests::read(server, id, 0).await?.is_some_and(|all| all.has_dropped_update())
         {
             doubts.add(format!(
                 "{server} has dropped a user's update of the schedule {id:?} for this command's: repeat that update"
