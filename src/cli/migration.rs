@@ -101,6 +101,10 @@ struct Servers<R: Remote> {
     /// Maximum requests per second to the source; a run takes about two. Default: 500, and 2000 for `finish`.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     rate: Option<u32>,
+    /// Let `finish` and `undo` go on although an earlier request to Temporal was not answered. If a proxy passes that request on
+    /// after its deadline, it can pause a schedule, repeat its times, or close or reopen a task queue.
+    #[arg(long)]
+    trust_deadlines: bool,
 }
 
 impl<R: Remote> Servers<R> {
@@ -110,7 +114,9 @@ impl<R: Remote> Servers<R> {
         }
         let connected = async {
             let (address, connector) = self.remote.connector()?;
-            Server::connect(address, &connector, &self.own.namespace, rate).await
+            let mut server = Server::connect(address, &connector, &self.own.namespace, rate).await?;
+            server.trusts_deadlines = self.trust_deadlines;
+            anyhow::Ok(server)
         };
         // Errors name the flags of this cluster's connection, which have a prefix for the other server.
         connected.await.map_err(|error| {

@@ -17,7 +17,7 @@ use proto::temporal::api::workflowservice::v1::UpdateTaskQueueConfigRequest;
 use crate::condition::Condition;
 use crate::server::Failed;
 use crate::version::Version;
-use crate::{owner, runs, settings, Server};
+use crate::{late, owner, runs, settings, Server};
 
 /// The key's value is a JSON array of task queues.
 const KEY: &str = "everstep-fenced-task-queues";
@@ -44,7 +44,7 @@ pub async fn close(source: &Server, queues: &BTreeSet<String>) -> anyhow::Result
         let present = limit(source, queue).await?;
         set_limit(source, queue, &present, closed(&unfenced(present.clone()))).await
     };
-    for_each(queues, close).await?;
+    for_each(source, queues, close).await?;
     tokio::time::sleep(SPREADING_TIME).await;
     Ok(())
 }
@@ -52,6 +52,9 @@ pub async fn close(source: &Server, queues: &BTreeSet<String>) -> anyhow::Result
 /// Gives the closed queues their earlier limits back, unless somebody has set another since.
 pub async fn reopen(source: &Server) -> anyhow::Result<()> {
     let queues = recorded(source).await?;
+    if queues.is_empty() {
+        return Ok(());
+    }
     let reopen = |queue| async move {
         let present = limit(source, queue).await?;
         match earlier(&present) {
@@ -59,11 +62,8 @@ pub async fn reopen(source: &Server) -> anyhow::Result<()> {
             None => Ok(()),
         }
     };
-    for_each(&queues, reopen).await?;
-    if !queues.is_empty() {
-        owner::put_data(source, KEY, "[]".into()).await?;
-    }
-    Ok(())
+    for_each(source, &queues, reopen).await?;
+    Ok(owner::put_data(source, KEY, "[]".into()).await?)
 }
 
 /// Returns the queues that were to be closed, but give out activities.
@@ -102,12 +102,16 @@ pub async fn recorded(source: &Server) -> anyhow::Result<BTreeSet<String>> {
 }
 
 /// Lets every request end even if one fails, so that none arrives after the queues are reopened.
-async fn for_each<'q, F>(queues: &'q BTreeSet<String>, change: impl Fn(&'q str) -> F) -> Result<(), Failed>
+async fn for_each<'q, F>(
+    source: &Server,
+    queues: &'q BTreeSet<String>,
+    change: impl Fn(&'q str) -> F,
+) -> anyhow::Result<()>
 where
     F: std::future::Future<Output = Result<(), Failed>>,
 {
     let changes = futures::stream::iter(queues).map(|queue| change(queue)).buffer_unordered(runs::CONCURRENCY);
-    changes.collect::<Vec<_>>().await.into_iter().collect()
+    late::watch(source, async { Ok(changes.collect::<Vec<_>>().await.into_iter().collect::<Result<(), _>>()?) }).await
 }
 
 async fn limit(source: &Server, queue: &str) -> Result<RateLimitConfig, Failed> {

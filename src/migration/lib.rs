@@ -22,6 +22,7 @@ mod endpoints;
 mod events;
 mod fence;
 pub mod files;
+mod late;
 mod limits;
 mod lists;
 mod messages;

@@ -15,7 +15,7 @@ use statemachine::state::migration::Stage;
 use super::condition::Condition;
 use super::server::{Failed, Server};
 use super::turn::Turn;
-use super::{fence, schedules, Migration};
+use super::{fence, late, schedules, Migration};
 
 /// Prefix of the keys that migrations write into the data of Temporal's namespaces.
 pub const KEY_PREFIX: &str = "everstep-";
@@ -179,6 +179,7 @@ pub async fn reopen(source: &Server, target: &Server, own: i64) -> anyhow::Resul
 
 /// Lets a source serve again, whoever has taken over by now.
 pub async fn reopen_by_force(source: &Server) -> anyhow::Result<()> {
+    late::require_none(source).await?;
     let seen = successor(source).await?;
     let mut closed = while_successor(source, [None, seen]);
     let mut may_open_later = false;
@@ -212,14 +213,15 @@ async fn resume(source: &Server, may_open_later: bool) -> anyhow::Result<()> {
     let open = while_successor(source, [None]);
     if !source.is_everstep() && !all_data(source).await?.keys().any(|key| key.starts_with(KEY_PREFIX)) {
         // No `finish` has written to this namespace's data, or may.
-        return schedules::resume_all(&open, schedules::ids(source).await?).await;
+        return schedules::resume_all(&open, schedules::ids(source).await?).await?.require_clear();
     }
     let (turn, ids) = (Turn::take(&open).await?, schedules::ids(source).await);
     if may_open_later || !ids.as_ref().is_ok_and(Vec::is_empty) || !fence::recorded(source).await?.is_empty() {
         turn.begin().await;
     }
     let reopened = fence::reopen(&turn.server).await;
-    schedules::resume_all(&turn.server, ids?).await.and(reopened)?;
+    let outcome = schedules::resume_all(&turn.server, ids?).await?;
+    reopened?;
     turn.end().await;
-    Ok(())
+    outcome.require_clear()
 }

@@ -10,13 +10,13 @@ use crate::condition::{Condition, EXPIRY};
 use crate::owner;
 use crate::server::Server;
 
-const KEY: &str = "everstep-command";
+pub const KEY: &str = "everstep-command";
 /// Has the same number once none of that command's changes is under way.
 const ENDED_KEY: &str = "everstep-command-ended";
 /// How long a command that has taken its turn at the same moment needs to notice this one's.
 const TIE_TIME: Duration = Duration::from_secs(2);
 
-static OWN: LazyLock<String> = LazyLock::new(|| rand::random::<u64>().to_string());
+pub static OWN: LazyLock<String> = LazyLock::new(|| rand::random::<u64>().to_string());
 
 pub struct Turn {
     /// Accepts changes until another command takes its turn.
@@ -35,7 +35,11 @@ impl Turn {
         let earlier = data.remove(KEY);
         let is_own = earlier.as_ref() == Some(&OWN);
         let is_sealed = server.is_everstep() && owner::successor(server).await?.is_some();
-        let follows_interruption = server.has_unanswered() || is_sealed || !is_own && earlier != data.remove(ENDED_KEY);
+        let has_not_ended = !is_own && earlier != data.remove(ENDED_KEY);
+        if has_not_ended {
+            server.note_interruption();
+        }
+        let follows_interruption = server.unanswered() > 0 || is_sealed || has_not_ended;
         let expected = match is_sealed {
             true => earlier,
             false => match owner::put_data(server, KEY, OWN.clone()).await {
@@ -79,7 +83,7 @@ impl Turn {
     /// Spares the next command its wait, if that is safe and possible.
     pub async fn end(&self) {
         let is_settled = !self.follows_interruption || Instant::now() >= self.begins;
-        if is_settled && !self.server.has_unanswered() && self.expected.as_ref() == Some(&OWN) {
+        if is_settled && self.server.unanswered() == 0 && self.expected.as_ref() == Some(&OWN) {
             owner::put_data(&self.server, ENDED_KEY, OWN.clone()).await.ok();
         }
     }

@@ -4,6 +4,7 @@ import concurrent.futures
 import contextlib
 
 import grpc
+from servers import PATIENCE
 from temporalio.api.workflowservice import v1 as api
 
 NEED_ADVANCED_VISIBILITY = {"CountWorkflowExecutions", "ListWorkflowExecutions", "ListBatchOperations"}
@@ -47,7 +48,8 @@ class Relay(grpc.GenericRpcHandler, contextlib.AbstractContextManager):
 
     def relay(self, path, request, call):
         try:
-            answer, rpc = self.channel.unary_unary(path).with_call(request, call.time_remaining(), own_metadata(call))
+            timeout = min(call.time_remaining(), PATIENCE)  # Without a deadline, that time is too long for gRPC.
+            answer, rpc = self.channel.unary_unary(path).with_call(request, timeout, own_metadata(call))
             call.send_initial_metadata([pair for pair in rpc.initial_metadata() if pair[0].startswith("everstep-")])
             return answer
         except grpc.RpcError as error:

@@ -132,7 +132,7 @@ class Commands:
 
     def __init__(self, own, other, namespace, *flags):
         self.replacements = {"temporal.example.com:7233": other.address, "orders": namespace}
-        self.own = own
+        self.own, self.other = own, other
         self.flags = ["--address", own.address, "--output", "json", *flags]
 
     async def start(self, step, *flags):

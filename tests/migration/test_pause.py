@@ -7,8 +7,9 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 from by_hand import COMPLETE, event_types, poll_activity, run_task, schedule_activity, take_activity
+from held import Held
 from older import Older
-from servers import Commands, Everstep, Temporal, eventually
+from servers import PATIENCE, Commands, Everstep, Temporal, eventually
 from temporalio import client as sdk
 from temporalio.api.workflowservice import v1 as api
 from temporalio.client import Client
@@ -93,6 +94,21 @@ async def a_closed_queue_keeps_its_own_limit(source, commands):
     target = await Client.connect(commands.own.address, namespace=source.namespace)
     assert await rate_limit(source) == await rate_limit(target) == (2.5, "the bank")
     assert (await take_activity(source, "orders")).attempt == 1
+
+
+async def no_undo_goes_on_while_a_request_may_close_a_queue(source, commands):
+    await let_activity_wait(source)
+    with Held(commands.other, "UpdateTaskQueueConfig", "late") as relay:
+        finish = await Commands(commands.own, relay, source.namespace).start("import finish")
+        assert await asyncio.to_thread(relay.has_arrived.wait, PATIENCE)
+        finish.kill()
+        await finish.communicate()
+        assert "--trust-deadlines" in await commands.run("import undo", "--yes", code=1)
+        relay.is_released.set()
+        assert await asyncio.to_thread(relay.has_passed.wait, PATIENCE)
+    assert (await rate_limit(source))[0] == 0
+    await commands.run("import undo", "--yes", "--trust-deadlines")
+    assert await rate_limit(source) is None
 
 
 async def an_old_source_needs_the_operators_word(source, commands):
@@ -314,6 +330,7 @@ async def an_update_during_the_pause_loses_no_time(source, commands):
 def test_an_import_neither_doubles_nor_loses_activities_or_times(tmp_path):
     cases = [
         a_closed_queue_keeps_its_own_limit,
+        no_undo_goes_on_while_a_request_may_close_a_queue,
         a_refused_finish_leaves_a_buffer_of_one_movable,
         a_stopped_workflow_worker_does_not_vouch_for_its_process,
         no_activity_times_out_in_the_wait_without_consent,

@@ -125,7 +125,7 @@ async def with_kills(commands, cluster, step, *flags, within):
     """Kills the command at random moments and a leader each time, and then lets the command end."""
     for _ in range(1 if SCALE == 1 else 4):
         await asyncio.gather(commands.kill(step, *flags, after=random.uniform(*within)), cluster.kill_leader())
-    report, _ = await asyncio.gather(commands.run(step, *flags), cluster.kill_leader())
+    report, _ = await asyncio.gather(commands.run(step, "--trust-deadlines", *flags), cluster.kill_leader())
     return report
 
 

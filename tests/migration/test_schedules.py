@@ -7,8 +7,10 @@ import itertools
 import time
 from datetime import UTC, datetime, timedelta
 
+import grpc
 from by_hand import COMPLETE, run_task
 from held import Held
+from older import Relay
 from servers import PATIENCE, Commands, Everstep, Temporal, eventually
 from temporalio import client as sdk
 from temporalio.client import Client
@@ -20,7 +22,17 @@ FAIL = {
     "fail_workflow_execution_command_attributes": {"failure": {}},
 }
 FINISH, UNDO = ["import finish"], ["import undo", "--yes"]
+TRUST = "--trust-deadlines"
 FIRST_PATCH, LAST_PATCH = b"Being resumed", b"Resumed by everstep"
+
+
+class WithoutData(Relay):
+    """Like Temporal Cloud, lets nobody write a namespace's data."""
+
+    def relay(self, path, request, call):
+        if path.endswith("UpdateNamespace"):
+            call.abort(grpc.StatusCode.PERMISSION_DENIED, "Request unauthorized.")
+        return super().relay(path, request, call)
 
 
 class Case:
@@ -28,7 +40,7 @@ class Case:
 
     def __init__(self, source, target, temporal, namespace):
         self.source, self.target, self.temporal, self.namespace = source, target, temporal, namespace
-        self.commands = Commands(target, source, namespace)
+        self.commands = Commands(target, source, namespace, TRUST)
 
     async def create(self, jitter=None, limit=0, policy=OVERLAP, timeout=EVERY / 2):
         self.client = await Client.connect(self.source.address, namespace=self.namespace)
@@ -48,7 +60,7 @@ class Case:
     @contextlib.asynccontextmanager
     async def stalled(self, step, *where):
         with Held(self.source, *where) as relay:
-            process = await Commands(self.target, relay, self.namespace).start(*step)
+            process = await Commands(self.target, relay, self.namespace, TRUST).start(*step)
             assert await asyncio.to_thread(relay.has_arrived.wait, PATIENCE)
             yield relay, process
 
@@ -131,6 +143,79 @@ async def a_request_that_comes_after_the_next_command_repeats_no_time(case):
     async with case.killed(UNDO, "PatchSchedule", FIRST_PATCH):
         await case.commands.run(*UNDO)
     await case.assert_each_time_has_run_once()
+
+
+async def no_command_goes_on_while_a_request_may_arrive(case):
+    careful = Commands(case.target, case.source, case.namespace)
+    await case.create()
+    async with case.killed(FINISH, "PatchSchedule"):
+        for step in (FINISH, [*UNDO, "--force"], UNDO):
+            assert TRUST in await careful.run(*step, code=1)
+    await case.commands.run(*UNDO)
+    await careful.run(*UNDO, "--force")
+    await case.assert_each_time_has_run_once()
+
+
+async def a_finish_hands_nothing_over_after_an_unanswered_request(case):
+    await case.create()
+    with Held(case.source, "PatchSchedule", "refusal") as relay:
+        finish = await Commands(case.target, relay, case.namespace).start(*FINISH)
+        assert await asyncio.to_thread(relay.has_arrived.wait, PATIENCE)
+        relay.is_released.set()
+        assert TRUST.encode() in (await finish.communicate())[1]
+    assert (finish.returncode, (await case.state()).paused) == (1, False)
+    await case.assert_each_time_has_run_once()
+
+
+async def without_the_namespaces_data_a_note_shows_that_a_request_may_arrive(case):
+    await case.create()
+    with WithoutData(case.source) as case.source:
+        async with case.killed(FINISH, "PatchSchedule"):
+            pass
+        assert TRUST in await Commands(case.target, case.source, case.namespace).run(*UNDO, code=1)
+        await Commands(case.target, case.source, case.namespace, TRUST).run(*UNDO)
+    await case.assert_each_time_has_run_once()
+
+
+async def take_over(case, step, then=()):
+    await asyncio.sleep(3)
+    await case.schedule.unpause()
+    for signal in then:
+        await case.client.get_workflow_handle("temporal-sys-scheduler:job").signal(signal)
+    errors = await case.commands.run(*step, code=1)
+    assert errors.count("skips the times from") == 1
+    await case.commands.run(*step)
+    return errors
+
+
+async def finish_names_the_times_that_a_users_unpause_has_skipped(case):
+    await case.pause()
+    await take_over(case, FINISH)
+
+
+async def undo_names_those_times_in_a_later_run_of_the_scheduler(case):
+    await case.pause()
+    await take_over(case, UNDO, then=["force-continue-as-new"])
+
+
+async def undo_names_a_limit_that_was_lowered_for_nothing(case):
+    await case.pause(limit=1000)
+    async with case.killed(UNDO, "UpdateSchedule"):
+        pass
+    assert "its limit was lowered" in await take_over(case, UNDO)
+
+
+async def an_export_names_the_times_that_a_users_unpause_has_skipped(case):
+    await case.create()
+    with Held(case.temporal, "PatchSchedule", "refusal") as relay:
+        finish = await Commands(case.source, relay, case.namespace).start("export finish")
+        assert await asyncio.to_thread(relay.has_arrived.wait, PATIENCE)
+        finish.kill()
+        await finish.communicate()
+    case.client = await Client.connect(case.temporal.address, namespace=case.namespace)
+    case.schedule = case.client.get_schedule_handle("job")
+    case.commands = Commands(case.source, case.temporal, case.namespace, TRUST)
+    await take_over(case, ["export finish"])
 
 
 async def a_finish_completes_an_interrupted_resumption(case):
@@ -295,6 +380,32 @@ async def a_users_update_outlasts_the_count_of_missed_times(case):
     assert (undo.returncode, updated.action.workflow, updated.state.paused) == (0, "New", False)
 
 
+async def a_schedule_on_the_chasm_scheduler_moves_only_if_its_user_has_paused_it(case):
+    async def is_movable():
+        check = await case.commands.start("import check")
+        await check.communicate()
+        return check.returncode == 0
+
+    await case.create()
+    problems = (await case.commands.run(*FINISH, code=1))["problems"]
+    assert any("CHASM scheduler" in problem["reason"] for problem in problems)
+    assert await case.state() == sdk.ScheduleState(), "the command has not touched it"
+    await case.schedule.pause(note="for the move")
+    await eventually(is_movable)
+    await case.commands.run(*FINISH)
+    await case.commands.run("import verify", "--allow-uncertain")
+    target = await Client.connect(case.target.address, namespace=case.namespace)
+    moved = await target.get_schedule_handle("job").describe()
+    assert (moved.schedule.state.note, moved.info.num_actions) == ("for the move", len(await case.times()))
+
+
+async def an_export_to_the_chasm_scheduler_is_doubted(case):
+    await case.create()
+    commands = Commands(case.source, case.temporal, case.namespace)
+    assert "CHASM scheduler" in await commands.run("export finish", code=1)
+    await commands.run("export finish")
+
+
 def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path):
     on_temporal = [
         a_delayed_resumption_skips_no_time,
@@ -302,6 +413,12 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         a_long_pause_skips_no_time_with_jitter,
         a_delayed_resumption_keeps_to_a_limit,
         a_request_that_comes_after_the_next_command_repeats_no_time,
+        no_command_goes_on_while_a_request_may_arrive,
+        a_finish_hands_nothing_over_after_an_unanswered_request,
+        without_the_namespaces_data_a_note_shows_that_a_request_may_arrive,
+        finish_names_the_times_that_a_users_unpause_has_skipped,
+        undo_names_those_times_in_a_later_run_of_the_scheduler,
+        undo_names_a_limit_that_was_lowered_for_nothing,
         a_finish_completes_an_interrupted_resumption,
         a_trigger_during_the_pause_hides_no_time,
         the_target_takes_no_time_again_that_jitter_has_delayed_less,
@@ -320,6 +437,7 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
     on_everstep = [
         a_delayed_resumption_on_everstep_skips_no_time,
         an_export_skips_no_time_with_jitter,
+        an_export_names_the_times_that_a_users_unpause_has_skipped,
         a_backfill_in_progress_is_refused,
     ]
 
@@ -337,5 +455,21 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         Temporal(tmp_path / "temporal", *namespaces(on_temporal), can_import=True) as temporal,
         Everstep(tmp_path / "source", *namespaces(on_everstep)) as everstep,
         Everstep(tmp_path / "target") as target,
+    ):
+        asyncio.run(run_at_once())
+
+
+def test_temporals_chasm_scheduler_is_not_relied_on(tmp_path):
+    async def run_at_once():
+        await asyncio.gather(
+            a_schedule_on_the_chasm_scheduler_moves_only_if_its_user_has_paused_it(Case(temporal, own, None, "in")),
+            an_export_to_the_chasm_scheduler_is_doubted(Case(own, own, temporal, "out")),
+        )
+
+    settings = ("enableChasm", "enableCHASMSchedulerCreation", "enableCHASMSchedulerRouting")
+    flags = [flag for name in settings for flag in ("--dynamic-config-value", f"history.{name}=true")]
+    with (
+        Temporal(tmp_path / "temporal", "--namespace", "in", *flags, can_import=True) as temporal,
+        Everstep(tmp_path / "own", "--namespace", "out") as own,
     ):
         asyncio.run(run_at_once())

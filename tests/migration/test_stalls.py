@@ -73,7 +73,7 @@ def test_an_undo_wins_every_race_with_finish(tmp_path):
 def test_an_undo_that_stalls_across_a_later_import_leaves_the_source_closed(tmp_path):
     async def stall(step, *where):
         relay = relays.enter_context(Held(temporal, *where))
-        process = await Commands(target, relay, "n").start(*step)
+        process = await Commands(target, relay, "n", "--trust-deadlines").start(*step)
         assert await asyncio.to_thread(relay.has_arrived.wait, PATIENCE)
         return relay, process
 
@@ -109,7 +109,7 @@ def test_an_undo_that_stalls_across_a_later_import_leaves_the_source_closed(tmp_
         contextlib.ExitStack() as relays,
     ):
         create_schedule(temporal)
-        direct = Commands(target, temporal, "n")
+        direct = Commands(target, temporal, "n", "--trust-deadlines")
         asyncio.run(overtake())
 
 

@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use super::{all_times, describe, overtaken_since, scheduler, times, Schedule, Span, LAG_MAX};
 use crate::report::Problem;
 use crate::server::Failed;
-use crate::{now, time_of, Report, Server};
+use crate::{now, time_of, Server};
 
 /// A backfill on Temporal counts as in progress if it starts so many workflows within that time, each for a time well in the past.
 const BACKFILLED_MIN: usize = 5;
@@ -53,20 +53,19 @@ pub async fn may_have_dropped(server: &Server, id: &str, schedule: &Schedule, pa
     Ok(all_times(server, id, schedule.last_started(), paused).await?.len() as i64 != info.buffer_size)
 }
 
-/// Reports a schedule whose waiting actions a target would not find again. No server describes them, so a target takes the
-/// times that follow the last action.
-pub async fn report_buffer(server: &Server, id: &str, schedule: &Schedule, report: &mut Report) -> Result<(), Failed> {
-    if let Some(how) = difference(server, id, schedule).await? {
-        let advice = "let it catch up, or it moves with all times since its last action or update instead";
-        report.problem(Problem::new("schedule", id, format!("{how}; {advice}")));
-    } else if is_backfilling(server, id, schedule).await? {
-        report.problem(Problem::new(
-            "schedule",
-            id,
-            "a backfill is in progress; let it end, or it moves without the rest",
-        ));
-    }
-    Ok(())
+/// Returns the problem of a schedule whose waiting actions a target would not find again. No server describes them, so a target
+/// takes the times that follow the last action.
+pub async fn lost_actions(server: &Server, id: &str, schedule: &Schedule) -> Result<Option<Problem>, Failed> {
+    let reason = match difference(server, id, schedule).await? {
+        Some(how) => {
+            format!("{how}; let it catch up, or it moves with all times since its last action or update instead")
+        }
+        None if is_backfilling(server, id, schedule).await? => {
+            "a backfill is in progress; let it end, or it moves without the rest".into()
+        }
+        None => return Ok(None),
+    };
+    Ok(Some(Problem::new("schedule", id, reason)))
 }
 
 /// Temporal does not describe backfills. One whose workflows may overlap starts ten in a second, even during a pause.

@@ -85,6 +85,15 @@ async fn repeat_lost(
     send(server, id, &read, SchedulePatch { pause, ..Default::default() }).await
 }
 
+/// Leaves a request without effect in the scheduler's history, which tells later commands that they have nothing to do.
+pub async fn conclude(server: &Server, id: &str, read: &Schedule) -> anyhow::Result<()> {
+    request(server, id, SchedulePatch::default(), MIGRATION_CLIENT, &read.read_at.to_string()).await?;
+    if let Some(read) = describe(server, id).await? {
+        restore(server, id, read).await?;
+    }
+    Ok(())
+}
+
 /// Of all patches with the same `key`, only the first takes effect.
 async fn request(server: &Server, id: &str, patch: SchedulePatch, identity: &str, key: &str) -> Result<(), Failed> {
     let request = PatchScheduleRequest {
@@ -100,7 +109,7 @@ async fn request(server: &Server, id: &str, patch: SchedulePatch, identity: &str
 async fn send(server: &Server, id: &str, read: &Schedule, patch: SchedulePatch) -> anyhow::Result<Option<Schedule>> {
     let guarded = while_unchanged(server, id, read);
     // A migration's note is unique, but a schedule returns to its own.
-    let has_own_note = read.pause.is_none() && !read.is_resuming();
+    let has_own_note = !read.has_note();
     let revision = read.revision().filter(|_| has_own_note);
     for attempt in 0..ATTEMPTS_MAX {
         let key = format!("{attempt} {revision:?} {}", read.stored.notes);

@@ -28,9 +28,3 @@ pub fn named_in(report: &Report) -> BTreeSet<String> {
 pub fn value(ids: &BTreeSet<String>) -> String {
     serde_json::Value::from_iter(ids.iter().cloned()).to_string()
 }
-
-/// Adds the problems of the schedules that a report does not name yet.
-pub fn add_to(report: &mut Report, problems: impl IntoIterator<Item = Problem>) {
-    let named = named_in(report);
-    problems.into_iter().filter(|problem| !named.contains(&problem.id)).for_each(|problem| report.problem(problem));
-}

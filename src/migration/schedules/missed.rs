@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use anyhow::ensure;
 use proto::temporal::api::schedule::v1::ScheduleInfo;
 
 use super::jitter::{self, Fate};
@@ -11,7 +10,7 @@ use super::{before_delayed, buffer, overtaken_since, scheduler, times, Pause, Sc
 use crate::server::{Failed, Server};
 use crate::{now, rfc3339, time_of};
 
-const BACKFILL: &str = "backfill what has no workflow";
+pub const BACKFILL: &str = "backfill what has no workflow";
 
 /// What the operator must see to once a schedule is resumed.
 #[derive(Default)]
@@ -25,14 +24,15 @@ impl Doubts {
         }
     }
 
-    pub fn require_none(self, id: &str) -> anyhow::Result<()> {
-        ensure!(
-            self.0.is_empty(),
-            "the schedule {id:?} is resumed, but see to what is said above: no later command repeats that"
-        );
-        Ok(())
+    pub fn require_none(self, id: &str) -> Result<(), Doubted> {
+        self.0.is_empty().then_some(()).ok_or_else(|| Doubted(id.into()))
     }
 }
+
+/// The error for a schedule with doubts, which needs no further command.
+#[derive(Debug, thiserror::Error)]
+#[error("see to what is said above about the schedule {0:?}: no later command repeats that")]
+pub struct Doubted(String);
 
 /// Returns the times of the pause until now, or an empty span if a user's request makes them doubtful.
 pub async fn in_pause(

@@ -10,9 +10,12 @@ mod pause;
 mod requests;
 mod resume;
 mod scheduler;
+mod taken_over;
 
 use std::collections::BTreeSet;
+use std::future::ready;
 
+use futures::{StreamExt, TryStreamExt};
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::enums::v1::{ScheduleOverlapPolicy as Policy, WorkflowExecutionStatus as Status};
 use proto::temporal::api::schedule::v1::schedule_action::Action;
@@ -26,11 +29,11 @@ use statemachine::schedule::import::continues_after;
 pub use statemachine::schedule::suspend::Pause;
 use statemachine::time::{nanos_of_timestamp, nanos_or_zero, timestamp, MILLISECOND, SECOND};
 
-pub use self::buffer::{has_late_actions, moved_at, report_buffer};
+pub use self::buffer::{has_late_actions, lost_actions, moved_at};
 use self::note::Steps;
 pub use self::pause::pause;
-pub use self::resume::resume_all;
-pub use self::scheduler::last_outcome;
+pub use self::resume::{resume_all, Resumed};
+pub use self::scheduler::{is_chasm, last_outcome};
 use super::report::{Problem, Report};
 use super::server::{Failed, Server};
 use super::{now, runs, time_of};
@@ -73,6 +76,11 @@ impl Schedule {
         self.resumed_after.or(self.counted_until).is_some()
     }
 
+    /// Returns whether the schedule's note says that a migration has yet to resume it.
+    fn has_note(&self) -> bool {
+        self.pause.is_some() || self.is_resuming()
+    }
+
     fn spec_digest(&self) -> u32 {
         let spec = self.described.schedule.as_ref().and_then(|schedule| schedule.spec.clone()).unwrap_or_default();
         blake3::hash(&spec.encode_to_vec()).as_bytes().first_chunk().map_or(0, |first| u32::from_be_bytes(*first))
@@ -84,7 +92,7 @@ impl Schedule {
         is_updated && self.paused_spec.is_some_and(|spec| spec != self.spec_digest())
     }
 
-    fn is_paused_by_user(&self) -> bool {
+    pub fn is_paused_by_user(&self) -> bool {
         self.pause.is_none() && self.stored.paused
     }
 
@@ -108,6 +116,11 @@ impl Schedule {
         let token = self.described.conflict_token.as_ref().try_into().ok()?;
         let remaining = if self.stored.limited_actions { self.stored.remaining_actions } else { 0 };
         Some(i128::from(u64::from_be_bytes(token).min(u64::from_le_bytes(token))) + i128::from(remaining))
+    }
+
+    /// Returns whether nobody has paused, unpaused or updated the schedule.
+    fn is_as_created(&self) -> bool {
+        [1_u64.to_be_bytes(), 1_u64.to_le_bytes()].iter().any(|first| *self.described.conflict_token == *first)
     }
 
     /// Returns whether a migration or a user has paused the schedule.
@@ -250,6 +263,17 @@ pub async fn ids(server: &Server) -> Result<Vec<String>, Failed> {
         }
         request.next_page_token = page.next_page_token;
     }
+}
+
+/// Returns whether a command has left a schedule that it has yet to resume.
+pub async fn any_has_note(server: &Server) -> Result<bool, Failed> {
+    let described = futures::stream::iter(ids(server).await?).map(|id| async move {
+        match describe(server, &id).await {
+            Err(failed) if failed.is_about_item() => Ok(None),
+            described => described,
+        }
+    });
+    described.buffer_unordered(runs::CONCURRENCY).try_any(|it| ready(it.is_some_and(|it| it.has_note()))).await
 }
 
 /// Reports the schedules that runs name and that exist, although the server does not list them.

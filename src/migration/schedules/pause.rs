@@ -7,8 +7,9 @@ use proto::everstep::migration_service::v1::SuspendScheduleRequest;
 use proto::temporal::api::schedule::v1::SchedulePatch;
 use tokio::time::{sleep, Instant};
 
+use super::missed::Doubts;
 use super::note::Steps;
-use super::{before_delayed, change, describe, remains_after, resume, Pause, Schedule, LAG_MAX, STEPS_MAX};
+use super::{before_delayed, change, describe, remains_after, resume, taken_over, Pause, Schedule, LAG_MAX, STEPS_MAX};
 use crate::now;
 use crate::server::{Failed, Server};
 
@@ -18,13 +19,20 @@ const REFRESH_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Pauses a schedule unless it is paused, and returns it as it is then.
 pub async fn pause(server: &Server, id: &str) -> anyhow::Result<Option<Schedule>> {
+    let mut had_note = false;
     for _ in 0..STEPS_MAX {
         let before = now() - LAG_MAX;
         let Some(schedule) = describe_informed(server, id).await? else { return Ok(None) };
         if schedule.is_resuming() {
             resume::resume(server, id).await?;
+            had_note = true;
             continue;
         }
+        let mut doubts = Doubts::default();
+        if !schedule.has_note() {
+            taken_over::name(server, id, &schedule, had_note, &mut doubts).await?;
+        }
+        doubts.require_none(id)?;
         if schedule.is_paused() {
             return change::restore(server, id, schedule).await;
         }

@@ -5,29 +5,55 @@
 
 use everstep_base::client::MIGRATION_CLIENT;
 use proto::temporal::api::enums::v1::EventType;
-use proto::temporal::api::schedule::v1::{SchedulePatch, ScheduleState};
+use proto::temporal::api::history::v1::history_event::Attributes;
+use proto::temporal::api::history::v1::HistoryEvent;
+use proto::temporal::api::schedule::v1::{Schedule as Definition, SchedulePatch, ScheduleState};
 use proto::temporal::api::workflowservice::v1::GetWorkflowExecutionHistoryReverseRequest;
-use proto::temporal::server::api::adminservice::v1::FullUpdateRequest;
+use proto::temporal::server::api::adminservice::v1::{FullUpdateRequest, StartScheduleArgs};
 
 use super::{scheduler, Pause, Span, LAG_MAX};
 use crate::server::{Failed, Server};
 use crate::time_of;
 
-const PAGE: i32 = 100;
+const PAGE: i32 = 250;
 
 pub struct Request {
     pub time: i64,
     pub identity: String,
     /// Empty for an update.
     pub patch: SchedulePatch,
-    is_update: bool,
+    pub is_update: bool,
     /// The state that it sets.
-    state: Option<ScheduleState>,
+    pub state: Option<ScheduleState>,
     /// The requests of one workflow task have the same number.
     task: usize,
 }
 
 impl Request {
+    fn of(event: &HistoryEvent, task: usize) -> Option<Self> {
+        let state_of = |schedule: Option<Definition>| Some(schedule.and_then(|it| it.state).unwrap_or_default());
+        let time = time_of(event.event_time);
+        if let Some(Attributes::WorkflowExecutionStartedEventAttributes(start)) = &event.attributes {
+            // An export creates its schedules as paused by the migration.
+            let created = scheduler::decode::<StartScheduleArgs>(start.input.as_ref());
+            let state = state_of(created.filter(|_| start.identity == MIGRATION_CLIENT)?.schedule);
+            let (identity, patch) = (start.identity.clone(), SchedulePatch::default());
+            return Some(Self { time, identity, patch, is_update: true, state, task });
+        }
+        let (_, signal, patch) = scheduler::request(event)?;
+        let update = scheduler::decode::<FullUpdateRequest>(signal.input.as_ref());
+        let (identity, is_update) = (signal.identity.clone(), update.is_some());
+        let set = |paused, notes: &str| Some(ScheduleState { paused, notes: notes.into(), ..Default::default() });
+        let state = match update {
+            Some(update) => state_of(update.schedule),
+            None if signal.signal_name != "patch" => return None,
+            None if !patch.unpause.is_empty() => set(false, &patch.unpause),
+            None if patch.pause.is_empty() => None,
+            None => set(true, &patch.pause),
+        };
+        Some(Self { time, identity, patch, is_update, state, task })
+    }
+
     fn is_own(&self) -> bool {
         self.identity == MIGRATION_CLIENT
     }
@@ -40,16 +66,43 @@ pub struct Requests(Vec<Request>);
 impl Requests {
     /// Reads back to `since` at least, within the scheduler's latest run. Returns `None` if that cannot be read.
     pub async fn read(server: &Server, id: &str, since: i64) -> Result<Option<Self>, Failed> {
+        let (mut all, is_enough) = (Self::default(), |_: &Self, time| time < since - LAG_MAX);
+        Ok(all.add_run(server, id, String::new(), is_enough).await?.map(|_| all))
+    }
+
+    /// Reads back to the migration's latest request. That can be in an earlier run if its command was interrupted. Returns
+    /// `None` if the history cannot be read that far.
+    pub async fn until_own(server: &Server, id: &str) -> Result<Option<Self>, Failed> {
+        let (mut all, mut run_id) = (Self::default(), String::new());
+        for _ in 0..scheduler::RUNS_MAX {
+            match all.add_run(server, id, run_id, |all, _| all.last_own().is_some()).await? {
+                None => break,
+                Some(earlier) if earlier.is_empty() || !server.was_interrupted() => return Ok(Some(all)),
+                Some(earlier) => run_id = earlier,
+            }
+        }
+        Ok(None)
+    }
+
+    /// Adds the requests of a run until they are enough, given the time that is reached. Returns the id of the run before it, which
+    /// is empty if there is none or it is not needed, or `None` if the run cannot be read.
+    async fn add_run(
+        &mut self,
+        server: &Server,
+        id: &str,
+        run_id: String,
+        is_enough: impl Fn(&Self, i64) -> bool,
+    ) -> Result<Option<String>, Failed> {
         if server.is_everstep() {
             return Ok(None);
         }
         let mut read = GetWorkflowExecutionHistoryReverseRequest {
             namespace: server.namespace.clone(),
-            execution: Some(scheduler::run_of(id, String::new())),
+            execution: Some(scheduler::run_of(id, run_id)),
             maximum_page_size: PAGE,
             ..Default::default()
         };
-        let (mut all, mut task) = (Vec::new(), 0);
+        let mut task = self.0.last().map_or(0, |request| request.task + 1);
         loop {
             let page = match server.call(read.clone()).await {
                 Err(failed) if failed.is_missing() || failed.is_about_item() => return Ok(None),
@@ -58,24 +111,22 @@ impl Requests {
             let events = page.history.unwrap_or_default().events;
             for event in &events {
                 task += usize::from(event.event_type() == EventType::WorkflowTaskStarted);
-                let Some((time, signal, patch)) = scheduler::request(event) else { continue };
-                let update = scheduler::decode::<FullUpdateRequest>(signal.input.as_ref());
-                let (identity, is_update) = (signal.identity.clone(), update.is_some());
-                let state = match update {
-                    Some(update) => Some(update.schedule.and_then(|schedule| schedule.state).unwrap_or_default()),
-                    None if signal.signal_name != "patch" => continue,
-                    None if !patch.unpause.is_empty() => Some(ScheduleState::default()),
-                    None if patch.pause.is_empty() => None,
-                    None => Some(ScheduleState { paused: true, notes: patch.pause.clone(), ..Default::default() }),
-                };
-                all.push(Request { time, identity, patch, is_update, state, task });
+                self.0.extend(Request::of(event, task));
             }
-            let is_enough = events.last().is_none_or(|oldest| time_of(oldest.event_time) < since - LAG_MAX);
-            if is_enough || page.next_page_token.is_empty() {
-                return Ok(Some(Self(all)));
+            if events.last().is_some_and(|oldest| is_enough(self, time_of(oldest.event_time))) {
+                return Ok(Some(String::new()));
+            }
+            if page.next_page_token.is_empty() {
+                return Ok(Some(events.last().map(scheduler::continued_run).unwrap_or_default()));
             }
             read.next_page_token = page.next_page_token;
         }
+    }
+
+    /// Returns the migration's latest request, and those that have followed it.
+    pub fn last_own(&self) -> Option<(&Request, &[Request])> {
+        let at = self.0.iter().position(Request::is_own)?;
+        Some((&self.0[at], &self.0[..at]))
     }
 
     fn patches(&self) -> impl Iterator<Item = &Request> {

@@ -15,25 +15,41 @@ use statemachine::time::{timestamp, MILLISECOND, SECOND};
 use statemachine::Rule;
 use tokio::time::sleep;
 
-use super::missed::{self, Doubts};
+use super::missed::{self, Doubted, Doubts};
 use super::note::Steps;
 use super::requests::Requests;
-use super::{all_times, change, describe, jitter, Schedule, Span, STEPS_MAX};
+use super::{all_times, change, describe, jitter, scheduler, taken_over, Schedule, Span, STEPS_MAX};
 use crate::server::{Failed, Server};
-use crate::{now, runs};
+use crate::{late, now, runs};
+
+/// What the operator must see to, although all schedules are resumed.
+#[must_use]
+pub struct Resumed(Vec<String>);
+
+impl Resumed {
+    pub fn require_clear(self) -> anyhow::Result<()> {
+        ensure!(self.0.is_empty(), self.0.join("\n"));
+        Ok(())
+    }
+}
 
 /// A schedule that needs the operator does not keep the others paused.
-pub async fn resume_all(server: &Server, ids: Vec<String>) -> anyhow::Result<()> {
+pub async fn resume_all(server: &Server, ids: Vec<String>) -> anyhow::Result<Resumed> {
+    if ids.is_empty() {
+        return Ok(Resumed(Vec::new()));
+    }
     let resume = |id: String| async move {
         match resume(server, &id).await {
-            Err(error) if !error.is::<Failed>() => Ok(Some(error.to_string())),
+            Err(error) if !error.is::<Failed>() => Ok(Some(error)),
             resumed => resumed.map(|()| None),
         }
     };
     let outcomes = futures::stream::iter(ids).map(resume).buffer_unordered(runs::CONCURRENCY);
-    let errors: Vec<_> = outcomes.try_filter_map(|error| async { Ok(error) }).try_collect().await?;
-    ensure!(errors.is_empty(), errors.join("\n"));
-    Ok(())
+    let errors: Vec<_> =
+        late::watch(server, outcomes.try_filter_map(|error| async { Ok(error) }).try_collect()).await?;
+    let texts = Vec::from_iter(errors.iter().map(ToString::to_string));
+    ensure!(errors.iter().all(anyhow::Error::is::<Doubted>), texts.join("\n"));
+    Ok(Resumed(texts))
 }
 
 pub(super) async fn resume(server: &Server, id: &str) -> anyhow::Result<()> {
@@ -47,13 +63,21 @@ pub(super) async fn resume(server: &Server, id: &str) -> anyhow::Result<()> {
     if jitter::await_gap(server, id, &found).await? {
         found = describe(server, id).await?.unwrap_or(found);
     }
+    let had_note = found.has_note();
     let (mut latest, mut doubts) = (change::restore(server, id, found).await?, Doubts::default());
+    let is_chasm = had_note && scheduler::is_chasm(server, id).await?;
+    if is_chasm {
+        doubts.add(format!(
+            "the schedule {id:?} runs on Temporal's CHASM scheduler, which may skip or repeat times as it is resumed: compare \
+             its workflows with its times"
+        ));
+    }
     let mut updated = None;
     for _ in 0..STEPS_MAX {
         let Some(schedule) = latest else { return Ok(()) };
-        // This command's own updates leave a count in the note.
+        // This command's own updates leave a count in the note. The CHASM scheduler takes every patch for an update.
         let earlier = updated.replace(schedule.info().update_time);
-        if earlier.is_some_and(|time| Some(time) != updated)
+        if earlier.is_some_and(|time| Some(time) != updated && !is_chasm)
             && schedule.pause.is_none()
             && schedule.counted_until.is_none()
         {
@@ -69,7 +93,10 @@ pub(super) async fn resume(server: &Server, id: &str) -> anyhow::Result<()> {
             ));
         }
         latest = match (schedule.pause, schedule.resumed_after) {
-            (None, None) => return doubts.require_none(id),
+            (None, None) => {
+                taken_over::name(server, id, &schedule, had_note, &mut doubts).await?;
+                return Ok(doubts.require_none(id)?);
+            }
             (Some(_), _) if schedule.state().paused => {
                 let of_failure = SchedulePatch { pause: schedule.state().notes, ..Default::default() };
                 change::patch(server, id, &schedule, of_failure).await?

@@ -15,11 +15,26 @@ use super::{Span, LAG_MAX};
 use crate::server::Failed;
 use crate::{runs, time_of, Server};
 
+const WORKFLOW_TYPE: &str = "temporal-sys-scheduler-workflow";
 /// Maximum number of the workflow's runs that are read.
-const RUNS_MAX: usize = 20;
+pub const RUNS_MAX: usize = 20;
 
 pub fn run_of(id: &str, run_id: String) -> WorkflowExecution {
     WorkflowExecution { workflow_id: format!("temporal-sys-scheduler:{id}"), run_id }
+}
+
+/// Returns whether Temporal runs the schedule without that workflow, on its CHASM scheduler. That one has no history, and does not
+/// ignore a repeated request.
+pub async fn is_chasm(server: &Server, id: &str) -> Result<bool, Failed> {
+    if server.is_everstep() {
+        return Ok(false);
+    }
+    let workflow = match runs::describe(server, &run_of(id, String::new())).await {
+        Err(failed) if failed.is_about_item() => return Ok(false),
+        described => described?.filter(|run| runs::is_open(&run.info)),
+    };
+    // Another workflow may reserve the id.
+    Ok(workflow.and_then(|run| run.info.r#type).is_none_or(|kind| kind.name != WORKFLOW_TYPE))
 }
 
 pub fn lets_wait(policy: Policy) -> bool {
@@ -144,10 +159,7 @@ async fn events_since(
     for _ in 0..RUNS_MAX {
         let mut history = runs::history(server, &run_of(id, run_id), i64::MAX).await?.unwrap_or_default();
         history.retain(|event| time_of(event.event_time) > since);
-        run_id = match history.first().and_then(|event| event.attributes.as_ref()) {
-            Some(Attributes::WorkflowExecutionStartedEventAttributes(a)) => a.continued_execution_run_id.clone(),
-            _ => String::new(),
-        };
+        run_id = history.first().map(continued_run).unwrap_or_default();
         let is_complete = run_id.is_empty() || history.iter().any(&is_enough);
         events.splice(..0, history);
         if is_complete {
@@ -155,6 +167,14 @@ async fn events_since(
         }
     }
     Ok(None)
+}
+
+/// Returns the id of the run that the first event of a run continues, or else an empty one.
+pub fn continued_run(event: &HistoryEvent) -> String {
+    match &event.attributes {
+        Some(Attributes::WorkflowExecutionStartedEventAttributes(a)) => a.continued_execution_run_id.clone(),
+        _ => String::new(),
+    }
 }
 
 pub fn request(event: &HistoryEvent) -> Option<(i64, &Signaled, SchedulePatch)> {
@@ -173,7 +193,7 @@ pub async fn last_outcome(source: &Server, id: &str) -> Result<Option<LastOutcom
             Some(Attributes::MarkerRecordedEventAttributes(mut a)) => a.details.remove("result"),
             _ => None,
         };
-        if let Some(StartScheduleArgs { state: Some(state) }) = decode(payloads.as_ref()) {
+        if let Some(StartScheduleArgs { state: Some(state), .. }) = decode(payloads.as_ref()) {
             last = Some(LastOutcome { result: state.last_completion_result, failure: state.continued_failure });
         }
         if let Some((last, WatchWorkflowResponse { result, failure })) = last.as_mut().zip(decode(payloads.as_ref())) {

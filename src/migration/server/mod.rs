@@ -62,6 +62,10 @@ pub struct Server {
     conditions: Vec<Condition>,
     /// Number of such attempts whose outcome is unknown.
     unanswered: Arc<AtomicUsize>,
+    /// The operator vouches that no request reaches Temporal after its deadline.
+    pub trusts_deadlines: bool,
+    /// This command has found that an earlier one has not ended.
+    was_interrupted: Arc<AtomicBool>,
     /// The least by which the clock of an Everstep cluster is ahead of this machine's, or `i64::MIN` if it has not told.
     clock_lead: Arc<AtomicI64>,
     /// The data format of an Everstep cluster. Version 0.3.0 tells 0.
@@ -106,6 +110,8 @@ impl Server {
             cluster: Arc::default(),
             conditions: Vec::new(),
             unanswered: Arc::default(),
+            trusts_deadlines: false,
+            was_interrupted: Arc::default(),
             clock_lead: Arc::new(AtomicI64::new(i64::MIN)),
             format: None,
             version: Version::default(),
@@ -140,9 +146,17 @@ impl Server {
         Self { pacer: Arc::new(Pacer::unlimited()), ..self.clone() }
     }
 
-    /// Returns whether a change with a condition may still be under way.
-    pub(crate) fn has_unanswered(&self) -> bool {
-        self.unanswered.load(Relaxed) > 0
+    /// Returns how many changes with a condition may still be under way.
+    pub(crate) fn unanswered(&self) -> usize {
+        self.unanswered.load(Relaxed)
+    }
+
+    pub(crate) fn note_interruption(&self) {
+        self.was_interrupted.store(true, Relaxed);
+    }
+
+    pub(crate) fn was_interrupted(&self) -> bool {
+        self.was_interrupted.load(Relaxed)
     }
 
     /// Sends a request once.

@@ -14,7 +14,7 @@ use super::unfinished;
 use crate::condition::Condition;
 use crate::server::Server;
 use crate::turn::Turn;
-use crate::{owner, Migration};
+use crate::{late, owner, Migration};
 
 /// A new import has this claim.
 const COPY_CLAIM: u64 = 0;
@@ -71,6 +71,7 @@ impl Claim {
 pub async fn undo(migration: &Migration) -> anyhow::Result<bool> {
     let (target, epoch) = (&migration.target, unfinished(migration).await?.import_epoch);
     target.change_import(epoch, Kind::Claim(ops::Claim { claim: UNDO_CLAIM, only_from: 0 })).await?;
+    late::require_none(&migration.source).await?;
     let undone = async {
         let successor = Claim { id: UNDO_CLAIM, epoch }.reopen(migration).await?;
         ensure!(successor != Some(epoch), owner::IS_CUT);

@@ -34,7 +34,7 @@ use crate::server::Server;
 use crate::settings::{self, Names};
 use crate::turn::Turn;
 use crate::workers::{Queues, Watch};
-use crate::{durable, endpoints, now, owner, runs, Concessions, Migration};
+use crate::{durable, endpoints, late, now, owner, runs, Concessions, Migration};
 
 /// How long the source is left alone before the last pass, so that the pass finds the clients that still use it.
 const QUIET_TIME: Duration = Duration::from_secs(5);
@@ -127,6 +127,7 @@ async fn hand_over(
     let epoch = claim.epoch;
     let claimed = claim.guard(migration);
     let turn = Turn::take(&claimed.source).await?;
+    late::require_none(&migration.source).await?;
     turn.await_interrupted().await;
     let prepared = async {
         let guarded = migration.through(turn.server.clone(), claimed.target.clone());

@@ -1,8 +1,10 @@
 //! Copies a namespace's schedules and worker deployments.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::future::ready;
 
-use futures::{StreamExt, TryStreamExt};
+use futures::StreamExt;
 use proto::everstep::migration::v1::{PutSchedule, RemoveSchedule};
 use proto::everstep::migration_service::v1::import_request::Item;
 use proto::everstep::migration_service::v1::{GetMigrationRequest, ImportedDeployment};
@@ -11,10 +13,14 @@ use statemachine::Rule;
 
 use super::run::Copier;
 use crate::report::{Problem, Report};
-use crate::runs;
 use crate::schedules::{self, Schedule};
 use crate::server::Failed;
 use crate::settings::{self, refusal, Names};
+use crate::{late, runs};
+
+const ON_CHASM: &str =
+    "it runs on Temporal's CHASM scheduler, where a migration's pause could skip or repeat times: pause it \
+    yourself and let its workflows end, then unpause and backfill it at the target";
 
 /// Copies the schedules, and returns the workflows that they have started lately. For the cut, pauses them first.
 pub async fn copy_schedules(
@@ -28,15 +34,29 @@ pub async fn copy_schedules(
         ids.sort_unstable();
         ids.dedup();
     }
+    match copier.quiet_since.is_some() && !ids.is_empty() {
+        true => late::watch(&copier.migration.source, copy_each(copier, &ids, names, report)).await,
+        false => copy_each(copier, &ids, names, report).await,
+    }
+}
+
+async fn copy_each(
+    copier: &Copier,
+    ids: &[String],
+    names: &mut Names,
+    report: &mut Report,
+) -> anyhow::Result<Vec<WorkflowExecution>> {
     let attributes =
         &settings::search_attributes(&copier.migration.source).await?.unwrap_or_else(|| names.attributes.clone());
-    let copied = futures::stream::iter(&ids)
-        .map(|id| async move { anyhow::Ok((id, copy_schedule(copier, id, attributes).await?)) });
+    let (has_failed, mut first_error) = (&Cell::new(false), None);
+    // The schedules in progress are completed after an error, so that no request to pause one stays unanswered.
+    let copied = futures::stream::iter(ids).take_while(|_| ready(!has_failed.get()));
+    let copied = copied.map(|id| async move { (id, copy_schedule(copier, id, attributes).await) });
     let (mut copied, mut started) = (copied.buffer_unordered(runs::CONCURRENCY), Vec::new());
     report.counts.insert("schedules", 0);
-    while let Some((id, copied)) = copied.try_next().await? {
+    while let Some((id, copied)) = copied.next().await {
         match copied {
-            Ok(Some(Sent { schedule, lacks_outcome, lacks_format })) => {
+            Ok(Ok(Some(Sent { schedule, lacks_outcome, lacks_format, lost_actions }))) => {
                 if lacks_format {
                     report.problem(Problem::new(
                         "schedule",
@@ -61,24 +81,27 @@ pub async fn copy_schedules(
                 if schedule.pause.is_some() && copier.quiet_since.is_none() {
                     report.note("an interrupted `finish` has paused the source's schedules: run `finish` or `undo`");
                 }
-                if copier.epoch.is_none() || copier.quiet_since.is_some() {
-                    schedules::report_buffer(&copier.migration.source, id, &schedule, report).await?;
-                }
+                lost_actions.into_iter().for_each(|problem| report.problem(problem));
                 let info = schedule.info();
                 started.extend(info.recent_actions.into_iter().filter_map(|action| action.start_workflow_result));
                 started.extend(info.running_workflows);
             }
-            Ok(None) => {}
-            Err(reason) => report.problem(Problem::new("schedule", id, reason)),
+            Ok(Ok(None)) => {}
+            Ok(Err(reason)) => report.problem(Problem::new("schedule", id, reason)),
+            Err(error) => {
+                has_failed.set(true);
+                first_error.get_or_insert(error);
+            }
         }
     }
-    Ok(started)
+    first_error.map_or(Ok(started), Err)
 }
 
 struct Sent {
     schedule: Schedule,
     lacks_outcome: bool,
     lacks_format: bool,
+    lost_actions: Option<Problem>,
 }
 
 /// Returns the schedule if the source has it, or the reason why it is refused.
@@ -89,8 +112,14 @@ async fn copy_schedule(
 ) -> anyhow::Result<Result<Option<Sent>, String>> {
     let (source, is_cut) = (&copier.migration.source, copier.quiet_since.is_some());
     let copied = async {
+        if schedules::is_chasm(source, id).await? {
+            let schedule = schedules::describe(source, id).await?;
+            if schedule.is_some_and(|schedule| !schedule.is_paused_by_user()) {
+                return Ok(Err(ON_CHASM.into()));
+            }
+        }
         let read = if is_cut { schedules::pause(source, id).await? } else { schedules::describe(source, id).await? };
-        let Some(mut schedule) = read else { return Ok(None) };
+        let Some(mut schedule) = read else { return Ok(Ok(None)) };
         if is_cut && !source.is_everstep() {
             schedules::add_statuses(source, &mut schedule).await?;
         }
@@ -119,10 +148,11 @@ async fn copy_schedule(
             };
             copier.migration.target.call(trial).await?;
         }
-        anyhow::Ok(Some(Sent { schedule, lacks_outcome, lacks_format }))
+        let lost_actions = if is_needed { schedules::lost_actions(source, id, &schedule).await? } else { None };
+        anyhow::Ok(Ok(Some(Sent { schedule, lacks_outcome, lacks_format, lost_actions })))
     };
     let copied = match copied.await {
-        Ok(sent) => Ok(sent),
+        Ok(outcome) => outcome,
         Err(error) => match error.downcast_ref::<Failed>().filter(|failed| failed.is_about_item()) {
             Some(failed) => Err(failed.status.message().to_owned()),
             None => return Err(error),

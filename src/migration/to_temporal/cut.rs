@@ -22,12 +22,13 @@ use super::{
 };
 use crate::progress::Progress;
 use crate::report::{Problem, Report};
-use crate::schedules::{given_up, Pause};
+use crate::schedules::{given_up, Pause, Resumed};
 use crate::settings::{self, refusal, Names};
 use crate::to_everstep::SEALING_TIME;
 use crate::turn::Turn;
 use crate::{
-    durable, endpoints, messages, now, owner, rfc3339, runs, schedules, standalone, Concessions, Migration, Server,
+    durable, endpoints, late, messages, now, owner, rfc3339, runs, schedules, standalone, Concessions, Migration,
+    Server,
 };
 
 /// Runs that closed this shortly before the cut may not have told their parents and children yet.
@@ -64,12 +65,15 @@ pub async fn finish(migration: &Arc<Migration>, concessions: Concessions) -> any
     }
     let target = created.until(&migration.target, FINISHED_KEY).only_while(created.is_cut(&migration.source));
     let turn = Turn::take(&target).await?;
+    late::require_none(&target).await?;
     let migration = &migration.through(migration.source.clone(), turn.server.clone());
     // The export finds the other problems again.
     report.problems.retain(|problem| problem.kind == "schedule");
     report = Report { problem_count: report.problems.len(), counts: Default::default(), ..report };
     // An interrupted `finish` may have made the cut.
-    given_up::add_to(&mut report, given_up::recorded(&migration.target).await?.iter().map(|id| given_up::problem(id)));
+    for id in &given_up::recorded(&migration.target).await? - &given_up::named_in(&report) {
+        report.problem(given_up::problem(&id));
+    }
     let [from, lately, at] = [created.copied_until, cut - MESSAGE_TIME, cut].map(rfc3339);
     // Temporal tells the parent and the children of a closed run as soon as it has that run. Only the runs that have closed
     // lately must reach them.
@@ -95,9 +99,10 @@ pub async fn finish(migration: &Arc<Migration>, concessions: Concessions) -> any
     deployments::export(migration, &mut report).await?;
     settings::copy_queue_settings(migration, Names::default(), &mut report).await?;
     endpoints::copy(migration, &mut report).await?;
-    export_schedules(migration, &turn, &mut report).await?;
+    let resumed = export_schedules(migration, &turn, &mut report).await?;
     report.count("seconds", started.elapsed().as_secs_f64().ceil() as i64);
     turn.end().await;
+    resumed.require_clear()?;
     if report.problem_count > 0 && !concessions.leave_refused {
         let advice = "What is named above has not arrived. Before you start workers, run `finish` again, or give it up with --leave-refused.";
         return Ok(report.conclude("", advice));
@@ -249,7 +254,7 @@ fn refuse_overlap(schedule: Option<String>, concessions: Concessions) -> anyhow:
 }
 
 /// Creates each schedule as a migration has paused it, and then resumes them, which backfills the times of the pause.
-async fn export_schedules(migration: &Migration, turn: &Turn, report: &mut Report) -> anyhow::Result<()> {
+async fn export_schedules(migration: &Migration, turn: &Turn, report: &mut Report) -> anyhow::Result<Resumed> {
     let (target, mut created) = (&migration.target, Vec::new());
     for id in schedules::ids(&migration.source).await? {
         let Some(schedule) = schedules::describe(&migration.source, &id).await? else { continue };

@@ -129,7 +129,13 @@ pub async fn report_waiting_actions(
             "it is paused, and moves without its waiting actions; unpause it, and let it catch up"
         }
         true if schedule.buffers_one() => "Temporal can start a skipped time after its waiting action; let it catch up",
-        _ => return schedules::report_buffer(source, id, schedule, report).await,
+        _ => {
+            schedules::lost_actions(source, id, schedule)
+                .await?
+                .into_iter()
+                .for_each(|problem| report.problem(problem));
+            return Ok(());
+        }
     };
     report.problem(Problem::new("schedule", id, reason));
     Ok(())

@@ -1,0 +1,55 @@
+//! Finds the schedules on Temporal whose pause a user has ended, so that the migration has not made up for its times.
+//!
+//! The user's request has replaced the migration's note, so only the scheduler's history shows that.
+
+use super::missed::{Doubts, BACKFILL};
+use super::note::Steps;
+use super::requests::Requests;
+use super::{change, times, Schedule, LAG_MAX};
+use crate::rfc3339;
+use crate::server::Server;
+
+/// Names a schedule without a migration's note if it has missed times. It `had_note` if this command has seen one.
+pub async fn name(
+    server: &Server,
+    id: &str,
+    schedule: &Schedule,
+    had_note: bool,
+    doubts: &mut Doubts,
+) -> anyhow::Result<()> {
+    if server.is_everstep() || schedule.is_as_created() {
+        return Ok(());
+    }
+    let Some(requests) = Requests::until_own(server, id).await? else {
+        if server.was_interrupted() && !had_note && !schedule.state().paused {
+            doubts.add(format!(
+                "{server} does not show whether a user has ended an interrupted command's pause of the schedule {id:?}: {BACKFILL}"
+            ));
+        }
+        return Ok(());
+    };
+    let Some((own, later)) = requests.last_own() else { return Ok(()) };
+    let steps = own.state.as_ref().map(|state| Steps::parse(state).0).unwrap_or_default();
+    let of_user = later.iter().find(|request| request.state.is_some());
+    let (after, until) = match (steps.pause, steps.resumed_after) {
+        (Some(pause), _) => (pause.taken_until, of_user.unwrap_or(own).time),
+        (None, Some(after)) => (after, own.time),
+        (None, None) => return Ok(()),
+    };
+    let is_counted = steps.counted_until.is_some();
+    // An update may have replaced the spec that had those times.
+    if !is_counted && !later.iter().any(|request| request.is_update) {
+        let missed = times(server, id, after, until + LAG_MAX).await?;
+        if missed.into_iter().all(|time| schedule.has_started(time)) {
+            return Ok(());
+        }
+    }
+    let limit = if is_counted { ", although its limit was lowered for them" } else { "" };
+    doubts.add(format!(
+        "the schedule {id:?} skips the times from {} to {}{limit}, because it was changed before the migration had resumed it: \
+         {BACKFILL}",
+        rfc3339(after),
+        rfc3339(until)
+    ));
+    change::conclude(server, id, schedule).await
+}
