@@ -33,7 +33,15 @@ pub(super) async fn add_nodes(site: &mut Site, count: u64) {
 
 async fn remove_a_node(site: &mut Site) {
     let request = RemoveNodeRequest { node_id: pick(&site.nodes), ..Default::default() };
-    if within(20, admin(site.nodes[0]).remove_node(request)).await.is_ok() {
+    let mut answer = within(20, admin(site.nodes[0]).remove_node(request)).await;
+    // A node can be gone before it has learnt the outcome of its own removal.
+    if let Some(error) = answer.as_ref().err().filter(|_| request.node_id == site.nodes[0]) {
+        world::note(format!("the operator is told {:?}", error.message()));
+        if status(site.nodes[1]).await.is_ok_and(|status| status.removed_nodes.contains(&request.node_id)) {
+            answer = Ok(Default::default());
+        }
+    }
+    if answer.is_ok() {
         world::count("removals");
         site.nodes.retain(|node| *node != request.node_id);
     }
