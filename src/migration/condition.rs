@@ -26,8 +26,7 @@ pub const LIFETIME: Duration = Duration::from_secs(8);
 /// How long after the end of a condition a request that it has permitted may take effect.
 pub const EXPIRY: Duration = VALIDITY.saturating_add(LIFETIME).saturating_add(Duration::from_secs(1));
 
-/// How the errors begin that stem from a condition, and not from the server.
-pub const NOT_SENT: &str = "not sent";
+const NOT_SENT: &str = "not sent";
 
 #[derive(Clone)]
 pub struct Condition {

@@ -3,7 +3,7 @@
 //! A worker that is busy or limits its own rate does not poll, so no watch can tell that it has stopped. The limit's reason
 //! holds the earlier limit, and the namespace's data names the queues, so nothing is lost if the command is killed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{ensure, Context};
@@ -15,12 +15,13 @@ use proto::temporal::api::workflowservice::v1::update_task_queue_config_request:
 use proto::temporal::api::workflowservice::v1::UpdateTaskQueueConfigRequest;
 
 use crate::condition::Condition;
+use crate::records::Records;
 use crate::server::Failed;
 use crate::version::Version;
 use crate::{late, owner, runs, settings, Server};
 
-/// The key's value is a JSON array of task queues.
-const KEY: &str = "everstep-fenced-task-queues";
+/// Each is a JSON array of task queues.
+const RECORDS: Records = Records("everstep-fenced-task-queues");
 const QUEUES_MAX: usize = 1000;
 const REASON_PREFIX: &str = "Closed for a migration by everstep. Earlier limit: ";
 const REASON_SEPARATOR: &str = "; earlier reason: ";
@@ -39,7 +40,7 @@ pub fn require_possible(source: &Server, queues: &BTreeSet<String>) -> anyhow::R
 /// Returns once the queues give out no more activities.
 pub async fn close(source: &Server, queues: &BTreeSet<String>) -> anyhow::Result<()> {
     require_possible(source, queues)?;
-    owner::put_data(source, KEY, serde_json::to_string(&(&recorded(source).await? | queues))?).await?;
+    RECORDS.put(source, serde_json::to_string(&(&recorded(source).await? | queues))?).await?;
     let close = |queue| async move {
         let present = limit(source, queue).await?;
         set_limit(source, queue, &present, closed(&unfenced(present.clone()))).await
@@ -51,10 +52,11 @@ pub async fn close(source: &Server, queues: &BTreeSet<String>) -> anyhow::Result
 
 /// Gives the closed queues their earlier limits back, unless somebody has set another since.
 pub async fn reopen(source: &Server) -> anyhow::Result<()> {
-    let queues = recorded(source).await?;
-    if queues.is_empty() {
+    let records = RECORDS.read(source).await?;
+    if records.is_empty() {
         return Ok(());
     }
+    let queues = named_in(source, &records)?;
     let reopen = |queue| async move {
         let present = limit(source, queue).await?;
         match earlier(&present) {
@@ -63,7 +65,7 @@ pub async fn reopen(source: &Server) -> anyhow::Result<()> {
         }
     };
     for_each(source, &queues, reopen).await?;
-    Ok(owner::put_data(source, KEY, "[]".into()).await?)
+    Ok(Records::clear(source, records.into_keys().collect()).await?)
 }
 
 /// Returns the queues that were to be closed, but give out activities.
@@ -98,7 +100,15 @@ fn earlier(limit: &RateLimitConfig) -> Option<RateLimitUpdate> {
 
 /// Returns the queues that were to be closed.
 pub async fn recorded(source: &Server) -> anyhow::Result<BTreeSet<String>> {
-    owner::names_in_data(source, KEY).await.context("cannot tell which task queues are closed")
+    named_in(source, &RECORDS.read(source).await?)
+}
+
+fn named_in(source: &Server, records: &BTreeMap<String, String>) -> anyhow::Result<BTreeSet<String>> {
+    let mut queues = BTreeSet::new();
+    for (key, value) in records {
+        queues.extend(owner::names_in(source, key, value).context("cannot tell which task queues are closed")?);
+    }
+    Ok(queues)
 }
 
 /// Lets every request end even if one fails, so that none arrives after the queues are reopened.

@@ -28,6 +28,7 @@ mod lists;
 mod messages;
 mod owner;
 mod progress;
+mod records;
 mod references;
 mod report;
 mod runs;

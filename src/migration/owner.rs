@@ -60,10 +60,9 @@ pub async fn all_data(server: &Server) -> anyhow::Result<BTreeMap<String, String
     Ok(server.describe_namespace().await?.and_then(|described| described.namespace_info).unwrap_or_default().data)
 }
 
-/// Reads a JSON array of names from a namespace's data.
-pub async fn names_in_data(server: &Server, key: &str) -> anyhow::Result<BTreeSet<String>> {
-    let Some(value) = data(server, key).await? else { return Ok(BTreeSet::new()) };
-    serde_json::from_str(&value).with_context(|| format!("the key {key} in the namespace's data at {server}"))
+/// Parses a JSON array of names from a namespace's data.
+pub fn names_in(server: &Server, key: &str, value: &str) -> anyhow::Result<BTreeSet<String>> {
+    serde_json::from_str(value).with_context(|| format!("the key {key} in the namespace's data at {server}"))
 }
 
 /// Returns a digest of Temporal's successor and closed task queues, if it has a successor. A restore of Temporal takes them back.
@@ -152,8 +151,11 @@ pub async fn put_data(server: &Server, key: &str, value: String) -> Result<(), F
     put_all_data(server, [(key, value)]).await
 }
 
-async fn put_all_data<const N: usize>(server: &Server, data: [(&str, String); N]) -> Result<(), Failed> {
-    let data = data.map(|(key, value)| (key.into(), value)).into();
+pub async fn put_all_data(
+    server: &Server,
+    data: impl IntoIterator<Item = (impl Into<String>, String)>,
+) -> Result<(), Failed> {
+    let data = data.into_iter().map(|(key, value)| (key.into(), value)).collect();
     let update_info = Some(UpdateNamespaceInfo { data, ..Default::default() });
     let request = UpdateNamespaceRequest { namespace: server.namespace.clone(), update_info, ..Default::default() };
     server.call(request).await.map(drop)

@@ -21,6 +21,7 @@ use statemachine::time::SECOND;
 use tonic::Code;
 
 use super::activities::Activities;
+use super::late::MayArrive;
 use super::server::{Failed, Server};
 use super::{fence, now, runs, settings, time_of, Concessions, Report};
 
@@ -146,6 +147,9 @@ impl<'s> Watch<'s> {
         if open.is_empty() {
             return Ok(false);
         } else if let Err(why) = fence::close(self.server, &open).await {
+            if why.is::<MayArrive>() || why.downcast_ref::<Failed>().is_some_and(|failed| failed.is_withheld) {
+                return Err(why);
+            }
             return self.require_word(&open, why).map(|()| false);
         }
         eprintln!(

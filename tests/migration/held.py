@@ -1,5 +1,6 @@
 """A relay that lets a command stall at one of its requests."""
 
+import re
 import threading
 
 import grpc
@@ -37,3 +38,21 @@ class Held(Relay):
             finally:
                 self.has_passed.set()
         return super().relay(path, request, call) if answer is None else answer
+
+
+class Kept(Relay):
+    """Answers the first request that matches with an error, but keeps it until `pass_on`."""
+
+    def __init__(self, temporal, method, containing=b""):
+        super().__init__(temporal)
+        self.method, self.containing, self.kept = method, containing, None
+
+    def relay(self, path, request, call):
+        if self.kept or not path.endswith(self.method) or not re.search(self.containing, request):
+            return super().relay(path, request, call)
+        self.kept = (path, request)
+        return call.abort(grpc.StatusCode.INTERNAL, "the stream was reset")
+
+    def pass_on(self):
+        path, request = self.kept
+        self.channel.unary_unary(path)(request)

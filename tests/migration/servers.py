@@ -166,3 +166,14 @@ async def eventually(condition, seconds=PATIENCE):
         assert time.monotonic() < deadline, f"{condition.__name__} does not hold after {seconds} s"
         await asyncio.sleep(0.2)
     return result
+
+
+async def copy_again(commands, direction="import"):
+    """Copies as soon as the target has deleted the last copy."""
+
+    async def can_copy():
+        process = await commands.start(f"{direction} copy")
+        await process.communicate()
+        return process.returncode == 0
+
+    await eventually(can_copy)

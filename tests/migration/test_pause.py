@@ -7,9 +7,9 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 from by_hand import COMPLETE, event_types, poll_activity, run_task, schedule_activity, take_activity
-from held import Held
+from held import Held, Kept
 from older import Older
-from servers import PATIENCE, Commands, Everstep, Temporal, eventually
+from servers import PATIENCE, Commands, Everstep, Temporal, copy_again, eventually
 from temporalio import client as sdk
 from temporalio.api.workflowservice import v1 as api
 from temporalio.client import Client
@@ -108,6 +108,27 @@ async def no_undo_goes_on_while_a_request_may_close_a_queue(source, commands):
         assert await asyncio.to_thread(relay.has_passed.wait, PATIENCE)
     assert (await rate_limit(source))[0] == 0
     await commands.run("import undo", "--yes", "--trust-deadlines")
+    assert await rate_limit(source) is None
+
+
+async def an_internal_error_is_no_answer(source, commands):
+    await let_activity_wait(source)
+    with Kept(commands.other, "UpdateTaskQueueConfig") as relay:
+        errors = await Commands(commands.own, relay, source.namespace).run("import finish", code=1)
+    assert "--trust-deadlines" in errors and "--busy-workers-stopped" not in errors
+
+
+async def a_late_request_does_not_erase_which_queues_are_closed(source, commands):
+    await let_activity_wait(source)
+    await commands.run("import finish")
+    cleared_record = rb"everstep-fenced-task-queues[-\d]+$"
+    with Kept(commands.other, "UpdateNamespace", cleared_record) as relay:
+        await Commands(commands.own, relay, source.namespace).run("import undo", "--force", "--yes")
+        await asyncio.to_thread(commands.own.cli, f"operator namespace delete --namespace {source.namespace} --yes")
+        await copy_again(commands)
+        await commands.run("import finish")
+        relay.pass_on()
+    await commands.run("import undo", "--force", "--yes")
     assert await rate_limit(source) is None
 
 
@@ -331,6 +352,8 @@ def test_an_import_neither_doubles_nor_loses_activities_or_times(tmp_path):
     cases = [
         a_closed_queue_keeps_its_own_limit,
         no_undo_goes_on_while_a_request_may_close_a_queue,
+        an_internal_error_is_no_answer,
+        a_late_request_does_not_erase_which_queues_are_closed,
         a_refused_finish_leaves_a_buffer_of_one_movable,
         a_stopped_workflow_worker_does_not_vouch_for_its_process,
         no_activity_times_out_in_the_wait_without_consent,

@@ -8,12 +8,14 @@ import time
 from datetime import UTC, datetime, timedelta
 
 import grpc
+import pytest
 from by_hand import COMPLETE, run_task
 from held import Held
 from older import Relay
 from servers import PATIENCE, Commands, Everstep, Temporal, eventually
 from temporalio import client as sdk
 from temporalio.client import Client
+from temporalio.service import RPCError
 
 EVERY = timedelta(seconds=2)
 OVERLAP = sdk.SchedulePolicy(overlap=sdk.ScheduleOverlapPolicy.ALLOW_ALL)
@@ -205,9 +207,9 @@ async def undo_names_a_limit_that_was_lowered_for_nothing(case):
     assert "its limit was lowered" in await take_over(case, UNDO)
 
 
-async def an_export_names_the_times_that_a_users_unpause_has_skipped(case):
+async def interrupt_export(case, patch):
     await case.create()
-    with Held(case.temporal, "PatchSchedule", "refusal") as relay:
+    with Held(case.temporal, "PatchSchedule", "refusal", patch) as relay:
         finish = await Commands(case.source, relay, case.namespace).start("export finish")
         assert await asyncio.to_thread(relay.has_arrived.wait, PATIENCE)
         finish.kill()
@@ -215,7 +217,38 @@ async def an_export_names_the_times_that_a_users_unpause_has_skipped(case):
     case.client = await Client.connect(case.temporal.address, namespace=case.namespace)
     case.schedule = case.client.get_schedule_handle("job")
     case.commands = Commands(case.source, case.temporal, case.namespace, TRUST)
+
+
+async def an_export_names_the_times_that_a_users_unpause_has_skipped(case):
+    await interrupt_export(case, FIRST_PATCH)
     await take_over(case, ["export finish"])
+
+
+async def an_export_does_not_bring_back_a_schedule_that_has_run_at_the_target(case):
+    await interrupt_export(case, LAST_PATCH)
+    await case.schedule.delete()
+    await case.commands.run("export finish")
+    with pytest.raises(RPCError, match=r"not found|already completed"):
+        await case.schedule.describe()
+
+
+async def a_schedule_is_paused_again_after_its_limit_was_lowered(case):
+    """The count of the missed times cancels out the requests in the schedule's revision, if there are as many."""
+
+    def allow_four(it):
+        it.description.schedule.state = sdk.ScheduleState("mine", limited_actions=True, remaining_actions=4)
+        it.description.schedule.spec.start_at = datetime.now(UTC) + timedelta(seconds=10)
+        return sdk.ScheduleUpdate(it.description.schedule)
+
+    await case.create()
+    began = time.monotonic()
+    await case.schedule.update(allow_four)
+    async with case.killed(FINISH, "PatchSchedule"):
+        pass
+    await asyncio.sleep(began + 10 - time.monotonic())
+    await case.commands.run(*UNDO, "--force")
+    assert (await case.state()).remaining_actions == 0
+    await case.commands.run(*FINISH)
 
 
 async def a_finish_completes_an_interrupted_resumption(case):
@@ -374,6 +407,7 @@ async def a_users_update_outlasts_the_count_of_missed_times(case):
     await case.pause(limit=1000)
     async with case.stalled(UNDO, "UpdateSchedule") as (relay, undo):
         await case.schedule.update(rename)
+        await case.schedule.describe()  # Temporal would drop an update that it has not handled before the next.
         relay.is_released.set()
         await undo.communicate()
     updated = (await case.schedule.describe()).schedule
@@ -400,10 +434,15 @@ async def a_schedule_on_the_chasm_scheduler_moves_only_if_its_user_has_paused_it
 
 
 async def an_export_to_the_chasm_scheduler_is_doubted(case):
+    async def goes_on():
+        return max(await case.times(), default=finished) > finished + EVERY
+
     await case.create()
     commands = Commands(case.source, case.temporal, case.namespace)
     assert "CHASM scheduler" in await commands.run("export finish", code=1)
     await commands.run("export finish")
+    case.client, finished = await Client.connect(case.temporal.address, namespace=case.namespace), datetime.now(UTC)
+    await eventually(goes_on)
 
 
 def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path):
@@ -419,6 +458,7 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         finish_names_the_times_that_a_users_unpause_has_skipped,
         undo_names_those_times_in_a_later_run_of_the_scheduler,
         undo_names_a_limit_that_was_lowered_for_nothing,
+        a_schedule_is_paused_again_after_its_limit_was_lowered,
         a_finish_completes_an_interrupted_resumption,
         a_trigger_during_the_pause_hides_no_time,
         the_target_takes_no_time_again_that_jitter_has_delayed_less,
@@ -437,6 +477,7 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
     on_everstep = [
         a_delayed_resumption_on_everstep_skips_no_time,
         an_export_skips_no_time_with_jitter,
+        an_export_does_not_bring_back_a_schedule_that_has_run_at_the_target,
         an_export_names_the_times_that_a_users_unpause_has_skipped,
         a_backfill_in_progress_is_refused,
     ]

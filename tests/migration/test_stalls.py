@@ -9,7 +9,7 @@ import grpc
 import pytest
 from held import Held
 from older import Relay
-from servers import PATIENCE, Commands, Everstep, Temporal, eventually
+from servers import PATIENCE, Commands, Everstep, Temporal, copy_again, eventually
 from temporalio.api.workflowservice.v1 import PatchScheduleRequest, UpdateNamespaceRequest
 
 
@@ -23,17 +23,6 @@ def create_schedule(server):
 
 def is_paused(server):
     return json.loads(server.cli("schedule describe -n n -s s -o json"))["schedule"]["state"].get("paused")
-
-
-async def copy_again(commands, direction="import"):
-    """Copies as soon as the target has deleted the last copy."""
-
-    async def can_copy():
-        process = await commands.start(f"{direction} copy")
-        await process.communicate()
-        return process.returncode == 0
-
-    await eventually(can_copy)
 
 
 def test_an_undo_wins_every_race_with_finish(tmp_path):

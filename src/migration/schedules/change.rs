@@ -108,9 +108,9 @@ async fn request(server: &Server, id: &str, patch: SchedulePatch, identity: &str
 
 async fn send(server: &Server, id: &str, read: &Schedule, patch: SchedulePatch) -> anyhow::Result<Option<Schedule>> {
     let guarded = while_unchanged(server, id, read);
-    // A migration's note is unique, but a schedule returns to its own.
+    // A migration's note is unique, but a schedule returns to its own. An update of its limit can bring a revision back.
     let has_own_note = !read.has_note();
-    let revision = read.revision().filter(|_| has_own_note);
+    let revision = has_own_note.then(|| (read.revision(), time_of(read.info().update_time)));
     for attempt in 0..ATTEMPTS_MAX {
         let key = format!("{attempt} {revision:?} {}", read.stored.notes);
         match request(&guarded, id, patch.clone(), MIGRATION_CLIENT, &key).await {

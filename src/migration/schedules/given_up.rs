@@ -17,7 +17,7 @@ pub fn problem(id: &str) -> Problem {
 
 /// Returns the schedules that are recorded at the target.
 pub async fn recorded(target: &Server) -> anyhow::Result<BTreeSet<String>> {
-    owner::names_in_data(target, KEY).await
+    owner::names_in(target, KEY, owner::data(target, KEY).await?.as_deref().unwrap_or("[]"))
 }
 
 /// Returns the schedules that a report names.

@@ -72,7 +72,8 @@ pub(super) async fn resume(server: &Server, id: &str) -> anyhow::Result<()> {
              its workflows with its times"
         ));
     }
-    let mut updated = None;
+    // In Temporal 1.31, that scheduler takes no time after an unpause until it is updated.
+    let (mut updated, mut needs_update) = (None, is_chasm);
     for _ in 0..STEPS_MAX {
         let Some(schedule) = latest else { return Ok(()) };
         // This command's own updates leave a count in the note. The CHASM scheduler takes every patch for an update.
@@ -104,6 +105,9 @@ pub(super) async fn resume(server: &Server, id: &str) -> anyhow::Result<()> {
             (Some(pause), _) => {
                 let spans = missed::in_pause(server, id, &schedule, pause, &mut doubts).await?;
                 make_up(server, id, &schedule, spans, schedule.actions_left()).await?
+            }
+            (None, Some(_)) if std::mem::take(&mut needs_update) => {
+                change::update(server, id, &schedule, schedule.stored.clone()).await?
             }
             (None, Some(after)) => {
                 let (span, left) = missed::since(server, id, &schedule, after, &mut doubts).await?.unzip();

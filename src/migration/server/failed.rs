@@ -20,6 +20,8 @@ pub struct Failed {
     pub(super) address: String,
     pub(super) method: &'static str,
     pub status: Status,
+    /// A condition has kept the last attempt from being sent.
+    pub is_withheld: bool,
 }
 
 fn text(status: &Status) -> String {
@@ -61,4 +63,10 @@ impl Failed {
 
 pub(super) fn is_too_large(status: &Status) -> bool {
     status.code() == Code::ResourceExhausted && status.message().contains("larger than max")
+}
+
+/// Returns whether the status shows that its request will not take effect. The others also stand for a broken connection.
+pub(super) fn is_refusal(status: &Status) -> bool {
+    use Code::{Aborted, Cancelled, DataLoss, DeadlineExceeded, Internal, Unavailable, Unknown};
+    !matches!(status.code(), Aborted | Cancelled | DataLoss | DeadlineExceeded | Internal | Unavailable | Unknown)
 }

@@ -23,8 +23,8 @@ use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::Endpoint;
 use tonic::{Code, Request, Status};
 
-use self::failed::is_too_large;
 pub use self::failed::Failed;
+use self::failed::{is_refusal, is_too_large};
 pub use self::rpcs::Rpc;
 use crate::condition::{Condition, LIFETIME};
 use crate::version::Version;
@@ -168,10 +168,12 @@ impl Server {
         let path = format!("/{}/{method}", R::SERVICE).try_into().expect("names of services and methods are ASCII");
         let mut grpc = tonic::client::Grpc::new(self.channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX);
         let no_answer = || Status::deadline_exceeded("no answer");
+        let mut is_withheld = false;
         let sent = async {
             let ready = timeout(limit, grpc.ready()).await.map_err(|_| no_answer())?;
             ready.map_err(|error| Status::unavailable(error.to_string()))?;
-            let checked = Condition::require_all(if is_one_of(READ_PREFIXES) { &[] } else { &self.conditions }).await?;
+            let conditions = if is_one_of(READ_PREFIXES) { &[] } else { self.conditions.as_slice() };
+            let checked = Condition::require_all(conditions).await.inspect_err(|_| is_withheld = true)?;
             let (mut request, lead) = (self.request(message), self.clock_lead.load(Relaxed));
             if is_urgent {
                 limit = LIFETIME;
@@ -184,13 +186,14 @@ impl Server {
             request.set_timeout(limit);
             let answer = timeout(limit, grpc.unary(request, path, proto::codec::Codec::<R, R::Response>::default()));
             let answer = answer.await.unwrap_or_else(|_| Err(no_answer()));
-            let may_follow = [Code::Unavailable, Code::DeadlineExceeded, Code::Cancelled, Code::Unknown];
-            if is_urgent && !answer.as_ref().is_err_and(|status| may_follow.contains(&status.code())) {
+            if is_urgent && answer.as_ref().err().is_none_or(is_refusal) {
                 self.unanswered.fetch_sub(1, Relaxed);
             }
             answer
         };
-        let response = sent.await.map_err(|status| Failed { address: self.address.clone(), method, status })?;
+        let answer = sent.await;
+        let response =
+            answer.map_err(|status| Failed { address: self.address.clone(), method, status, is_withheld })?;
         if let Some(cluster) = response.metadata().get(CLUSTER_HEADER) {
             self.cluster.get_or_init(|| cluster.clone());
         }

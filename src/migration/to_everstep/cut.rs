@@ -25,7 +25,7 @@ use super::{
     begin, copier, namespace, record, require_movable, require_no_hand_over, rewind, standalone, standing, with_copies,
     Standing,
 };
-use crate::condition::{Condition, NOT_SENT};
+use crate::condition::Condition;
 use crate::lists::Pages;
 use crate::progress::Progress;
 use crate::references::References;
@@ -149,7 +149,7 @@ async fn hand_over(
     let finish = FinishImport { closed_since: began - MESSAGE_TIME, began, claim: claim.id };
     match while_closed(migration, epoch).change_import(epoch, Kind::FinishImport(finish)).await {
         // If a later attempt was not sent, an earlier one may have opened the target.
-        Err(refused) if refused.is_failed_precondition() && !refused.status.message().starts_with(NOT_SENT) => {
+        Err(refused) if refused.is_failed_precondition() && !refused.is_withheld => {
             give_up(migration, claim, &turn).await;
             Err(refused.into())
         }

@@ -33,6 +33,8 @@ use crate::{
 
 /// Runs that closed this shortly before the cut may not have told their parents and children yet.
 const MESSAGE_TIME: i64 = 2 * SECOND;
+/// In the target's data once a `finish` has begun to resume schedules: a JSON array of those that it could not create.
+const LACKING_KEY: &str = "everstep-lacking-schedules";
 
 pub async fn finish(migration: &Arc<Migration>, concessions: Concessions) -> anyhow::Result<Report> {
     let (started, mut report) = (Instant::now(), Report::default());
@@ -255,8 +257,15 @@ fn refuse_overlap(schedule: Option<String>, concessions: Concessions) -> anyhow:
 
 /// Creates each schedule as a migration has paused it, and then resumes them, which backfills the times of the pause.
 async fn export_schedules(migration: &Migration, turn: &Turn, report: &mut Report) -> anyhow::Result<Resumed> {
-    let (target, mut created) = (&migration.target, Vec::new());
+    let (target, mut created, mut refused) = (&migration.target, Vec::new(), Vec::new());
+    let lacking =
+        owner::data(target, LACKING_KEY).await?.map(|ids| owner::names_in(target, LACKING_KEY, &ids)).transpose()?;
     for id in schedules::ids(&migration.source).await? {
+        // One that a user has deleted at the target would take its times again.
+        if lacking.as_ref().is_some_and(|ids| !ids.contains(&id)) {
+            created.push(id);
+            continue;
+        }
         let Some(schedule) = schedules::describe(&migration.source, &id).await? else { continue };
         let mut definition = schedule.described.schedule.clone().unwrap_or_default();
         if let Some((pause, state)) = schedule.pause.zip(definition.state.as_mut().filter(|state| !state.paused)) {
@@ -277,7 +286,10 @@ async fn export_schedules(migration: &Migration, turn: &Turn, report: &mut Repor
         match target.call(request).await {
             Err(failed) if failed.status.code() == Code::AlreadyExists => created.push(id),
             answer => match refusal(answer)? {
-                Some(reason) => report.problem(Problem::new("schedule", &id, reason)),
+                Some(reason) => {
+                    report.problem(Problem::new("schedule", &id, reason));
+                    refused.push(id);
+                }
                 None => created.push(id),
             },
         }
@@ -285,6 +297,7 @@ async fn export_schedules(migration: &Migration, turn: &Turn, report: &mut Repor
     report.count("schedules", created.len());
     if !created.is_empty() {
         turn.begin().await;
+        owner::put_data(target, LACKING_KEY, serde_json::to_string(&refused)?).await?;
     }
     schedules::resume_all(target, created).await
 }
