@@ -43,15 +43,15 @@ class Held(Relay):
 class Kept(Relay):
     """Answers the first request that matches with an error, but keeps it until `pass_on`."""
 
-    def __init__(self, temporal, method, containing=b""):
+    def __init__(self, temporal, method, containing=b"", code=grpc.StatusCode.INTERNAL):
         super().__init__(temporal)
-        self.method, self.containing, self.kept = method, containing, None
+        self.method, self.containing, self.code, self.kept = method, containing, code, None
 
     def relay(self, path, request, call):
         if self.kept or not path.endswith(self.method) or not re.search(self.containing, request):
             return super().relay(path, request, call)
         self.kept = (path, request)
-        return call.abort(grpc.StatusCode.INTERNAL, "the stream was reset")
+        return call.abort(self.code, "from the relay")
 
     def pass_on(self):
         path, request = self.kept

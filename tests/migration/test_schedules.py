@@ -10,7 +10,7 @@ from datetime import UTC, datetime, timedelta
 import grpc
 import pytest
 from by_hand import COMPLETE, run_task
-from held import Held
+from held import Held, Kept
 from older import Relay
 from servers import PATIENCE, Commands, Everstep, Temporal, eventually
 from temporalio import client as sdk
@@ -176,6 +176,22 @@ async def without_the_namespaces_data_a_note_shows_that_a_request_may_arrive(cas
             pass
         assert TRUST in await Commands(case.target, case.source, case.namespace).run(*UNDO, code=1)
         await Commands(case.target, case.source, case.namespace, TRUST).run(*UNDO)
+    await case.assert_each_time_has_run_once()
+
+
+async def a_schedule_that_is_not_found_once_is_resumed(case):
+    await case.pause()
+    with Kept(case.source, "DescribeSchedule", code=grpc.StatusCode.NOT_FOUND) as relay:
+        await Commands(case.target, relay, case.namespace, TRUST).run(*UNDO)
+    await case.assert_each_time_has_run_once()
+
+
+async def an_export_does_not_end_while_a_schedule_may_be_created(case):
+    await case.create()
+    with Kept(case.temporal, "CreateSchedule", b"Paused for a migration") as relay:
+        assert TRUST in await Commands(case.source, relay, case.namespace).run("export finish", code=1)
+    await Commands(case.source, case.temporal, case.namespace, TRUST).run("export finish")
+    case.client = await Client.connect(case.temporal.address, namespace=case.namespace)
     await case.assert_each_time_has_run_once()
 
 
@@ -433,14 +449,17 @@ async def a_schedule_on_the_chasm_scheduler_moves_only_if_its_user_has_paused_it
     assert (moved.schedule.state.note, moved.info.num_actions) == ("for the move", len(await case.times()))
 
 
-async def an_export_to_the_chasm_scheduler_is_doubted(case):
+async def an_export_to_the_chasm_scheduler_is_refused(case):
     async def goes_on():
         return max(await case.times(), default=finished) > finished + EVERY
 
     await case.create()
     commands = Commands(case.source, case.temporal, case.namespace)
-    assert "CHASM scheduler" in await commands.run("export finish", code=1)
-    await commands.run("export finish")
+    (problem,) = (await commands.run("export finish", code=1))["problems"]
+    assert "CHASM scheduler" in problem["reason"] and not (await case.state()).paused
+    assert "CHASM scheduler" in await commands.run("export finish", "--leave-refused", code=1)
+    await commands.run("export finish", "--leave-refused")
+    assert "has given up" in str(await commands.run("export verify", code=1))
     case.client, finished = await Client.connect(case.temporal.address, namespace=case.namespace), datetime.now(UTC)
     await eventually(goes_on)
 
@@ -459,6 +478,7 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         undo_names_those_times_in_a_later_run_of_the_scheduler,
         undo_names_a_limit_that_was_lowered_for_nothing,
         a_schedule_is_paused_again_after_its_limit_was_lowered,
+        a_schedule_that_is_not_found_once_is_resumed,
         a_finish_completes_an_interrupted_resumption,
         a_trigger_during_the_pause_hides_no_time,
         the_target_takes_no_time_again_that_jitter_has_delayed_less,
@@ -477,6 +497,7 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
     on_everstep = [
         a_delayed_resumption_on_everstep_skips_no_time,
         an_export_skips_no_time_with_jitter,
+        an_export_does_not_end_while_a_schedule_may_be_created,
         an_export_does_not_bring_back_a_schedule_that_has_run_at_the_target,
         an_export_names_the_times_that_a_users_unpause_has_skipped,
         a_backfill_in_progress_is_refused,
@@ -504,7 +525,7 @@ def test_temporals_chasm_scheduler_is_not_relied_on(tmp_path):
     async def run_at_once():
         await asyncio.gather(
             a_schedule_on_the_chasm_scheduler_moves_only_if_its_user_has_paused_it(Case(temporal, own, None, "in")),
-            an_export_to_the_chasm_scheduler_is_doubted(Case(own, own, temporal, "out")),
+            an_export_to_the_chasm_scheduler_is_refused(Case(own, own, temporal, "out")),
         )
 
     settings = ("enableChasm", "enableCHASMSchedulerCreation", "enableCHASMSchedulerRouting")
@@ -514,3 +535,27 @@ def test_temporals_chasm_scheduler_is_not_relied_on(tmp_path):
         Everstep(tmp_path / "own", "--namespace", "out") as own,
     ):
         asyncio.run(run_at_once())
+
+
+def test_a_scheduler_that_lags_skips_no_time(tmp_path):
+    async def move():
+        client, names = await Client.connect(temporal.address), ["a", "b", "c", "d"]
+        first = datetime.fromtimestamp(time.time() // 2 * 2 + 4, UTC)
+        spec = sdk.ScheduleSpec(intervals=[sdk.ScheduleIntervalSpec(EVERY)], start_at=first, end_at=first + 4 * EVERY)
+        for name in names:
+            action = sdk.ScheduleActionStartWorkflow("Job", id=name, task_queue="jobs")
+            await client.create_schedule(name, sdk.Schedule(action, spec, OVERLAP))
+        await asyncio.sleep(6)
+        target.cli("operator namespace delete --namespace default --yes")
+        await Commands(target, temporal, "default").run("import finish")
+        moved = await Client.connect(target.address)
+
+        async def have_ended():
+            infos = [(await moved.get_schedule_handle(name).describe()).info for name in names]
+            return not any(info.next_action_times for info in infos) and datetime.now(UTC) > first + 5 * EVERY and infos
+
+        assert [info.num_actions for info in await eventually(have_ended)] == [5] * 4
+
+    slow = ["--dynamic-config-value", "worker.schedulerNamespaceStartWorkflowRPS=0.7"]
+    with Temporal(tmp_path / "temporal", *slow) as temporal, Everstep(tmp_path / "target") as target:
+        asyncio.run(move())

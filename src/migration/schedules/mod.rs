@@ -14,6 +14,7 @@ mod taken_over;
 
 use std::collections::BTreeSet;
 use std::future::ready;
+use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
 use proto::temporal::api::common::v1::WorkflowExecution;
@@ -43,6 +44,7 @@ use crate::version::Version;
 const LAG_MAX: i64 = SECOND;
 /// Maximum number of requests that change one schedule, while users change it too.
 const STEPS_MAX: usize = 20;
+const SECOND_LOOK: Duration = Duration::from_millis(100);
 const PAGE: i32 = 1000;
 /// The most times of a schedule that a server lists at once.
 const TIMES_MAX: usize = 1000;
@@ -247,6 +249,14 @@ impl Schedule {
     pub fn taken_until(&self) -> i64 {
         self.pause.map_or_else(|| now() - LAG_MAX, |pause| pause.taken_until)
     }
+
+    /// Likewise for a schedule that is running. A scheduler that lags lists times as future that are past, and a pause drops them.
+    fn worked_until(&self) -> i64 {
+        let window = Some(nanos_or_zero(self.policies().catchup_window.as_ref())).filter(|window| *window > 0);
+        let oldest = window.map_or(0, |window| self.read_at.saturating_sub(window));
+        let next = self.info().future_action_times.first().map(nanos_of_timestamp);
+        next.map_or(i64::MAX, |next| next.max(oldest) - MILLISECOND).min(self.read_at - LAG_MAX)
+    }
 }
 
 pub async fn ids(server: &Server) -> Result<Vec<String>, Failed> {
@@ -295,8 +305,17 @@ pub async fn report_unlisted(server: &Server, named: &BTreeSet<String>, report: 
 
 pub async fn describe(server: &Server, id: &str) -> Result<Option<Schedule>, Failed> {
     let request = DescribeScheduleRequest { namespace: server.namespace.clone(), schedule_id: id.into() };
-    let read_at = now();
-    let Some(mut schedule) = server.find(request).await?.map(|it| Schedule::new(it, read_at)) else { return Ok(None) };
+    let read = async || {
+        let read_at = now();
+        Ok(server.find(request.clone()).await?.map(|it| Schedule::new(it, read_at)))
+    };
+    let mut found = read().await?;
+    if found.is_none() {
+        // A schedule that is wrongly taken for deleted stays paused, so one answer is not enough.
+        tokio::time::sleep(SECOND_LOOK).await;
+        found = read().await?;
+    }
+    let Some(mut schedule) = found else { return Ok(None) };
     if schedule.hides_buffer(server)
         && scheduler::lets_wait(schedule.policies().overlap_policy())
         && !schedule.state().paused

@@ -9,7 +9,7 @@ use tokio::time::{sleep, Instant};
 
 use super::missed::Doubts;
 use super::note::Steps;
-use super::{before_delayed, change, describe, remains_after, resume, taken_over, Pause, Schedule, LAG_MAX, STEPS_MAX};
+use super::{before_delayed, change, describe, remains_after, resume, taken_over, Pause, Schedule, STEPS_MAX};
 use crate::now;
 use crate::server::{Failed, Server};
 
@@ -21,7 +21,6 @@ const REFRESH_INTERVAL: Duration = Duration::from_millis(250);
 pub async fn pause(server: &Server, id: &str) -> anyhow::Result<Option<Schedule>> {
     let mut had_note = false;
     for _ in 0..STEPS_MAX {
-        let before = now() - LAG_MAX;
         let Some(schedule) = describe_informed(server, id).await? else { return Ok(None) };
         if schedule.is_resuming() {
             resume::resume(server, id).await?;
@@ -36,7 +35,7 @@ pub async fn pause(server: &Server, id: &str) -> anyhow::Result<Option<Schedule>
         if schedule.is_paused() {
             return change::restore(server, id, schedule).await;
         }
-        let before = before_delayed(server, id, &schedule, before).await?;
+        let before = before_delayed(server, id, &schedule, schedule.worked_until()).await?;
         let taken_until = remains_after(server, id, &schedule, schedule.info(), before).await?;
         let paused = if server.is_everstep() {
             let (namespace, schedule_id) = (server.namespace.clone(), id.into());

@@ -5,7 +5,7 @@
 use super::missed::{Doubts, BACKFILL};
 use super::note::Steps;
 use super::requests::Requests;
-use super::{change, times, Schedule, LAG_MAX};
+use super::{change, scheduler, times, Schedule, LAG_MAX};
 use crate::rfc3339;
 use crate::server::Server;
 
@@ -21,7 +21,8 @@ pub async fn name(
         return Ok(());
     }
     let Some(requests) = Requests::until_own(server, id).await? else {
-        if server.was_interrupted() && !had_note && !schedule.state().paused {
+        let may_be = server.was_interrupted() && !had_note && !schedule.state().paused;
+        if may_be && !scheduler::is_chasm(server, id).await? {
             doubts.add(format!(
                 "{server} does not show whether a user has ended an interrupted command's pause of the schedule {id:?}: {BACKFILL}"
             ));
@@ -38,9 +39,12 @@ pub async fn name(
     };
     let is_counted = steps.counted_until.is_some();
     // An update may have replaced the spec that had those times.
-    if !is_counted && !later.iter().any(|request| request.is_update) {
+    let has_new_spec = steps.pause.is_some()
+        && steps.spec != Some(schedule.spec_digest())
+        && later.iter().any(|request| request.is_update);
+    if !is_counted && !has_new_spec {
         let missed = times(server, id, after, until + LAG_MAX).await?;
-        if missed.into_iter().all(|time| schedule.has_started(time)) {
+        if schedule.remaining_actions() == 0 || missed.into_iter().all(|time| schedule.has_started(time)) {
             return Ok(());
         }
     }

@@ -27,6 +27,7 @@ macro_rules! rpcs {
 rpcs! { api::workflow_service_server:
     CountWorkflowExecutionsRequest -> CountWorkflowExecutionsResponse,
     CreateScheduleRequest -> CreateScheduleResponse,
+    DeleteScheduleRequest -> DeleteScheduleResponse,
     DescribeActivityExecutionRequest -> DescribeActivityExecutionResponse,
     DescribeBatchOperationRequest -> DescribeBatchOperationResponse,
     DescribeNamespaceRequest -> DescribeNamespaceResponse,

@@ -17,7 +17,7 @@ use tonic::Code;
 
 use super::run::Target;
 use super::{
-    begin, copy_settings, deployments, export_each, export_runs, find, orphans, record, survey, trial, Created,
+    begin, copy_settings, deployments, export_each, export_runs, find, orphans, probe, record, survey, trial, Created,
     CUT_KEY, FINISHED_KEY,
 };
 use crate::progress::Progress;
@@ -99,9 +99,8 @@ pub async fn finish(migration: &Arc<Migration>, concessions: Concessions) -> any
     let timed_out = runs::listed(&migration.source, &closed_since).map_ok(|info| runs::execution(&info));
     orphans::end_all(migration, futures::stream::iter(parents).map(Ok).chain(timed_out), cut).await?;
     deployments::export(migration, &mut report).await?;
-    settings::copy_queue_settings(migration, Names::default(), &mut report).await?;
     endpoints::copy(migration, &mut report).await?;
-    let resumed = export_schedules(migration, &turn, &mut report).await?;
+    let resumed = export_queues_and_schedules(migration, &turn, &mut report).await?;
     report.count("seconds", started.elapsed().as_secs_f64().ceil() as i64);
     turn.end().await;
     resumed.require_clear()?;
@@ -135,6 +134,7 @@ async fn prepare(
         (created.successor(), format!("CloseTime IS NULL OR CloseTime >= '{}'", rfc3339(created.copied_until)));
     let trial::Tried { wait, overlapping } =
         trial::all(migration, &unsent, Some(created.target.clone()), report).await?;
+    probe::report_chasm(migration, report).await?;
     if report.problem_count > 0 && !concessions.leave_refused {
         return Ok(None);
     }
@@ -255,8 +255,27 @@ fn refuse_overlap(schedule: Option<String>, concessions: Concessions) -> anyhow:
     )
 }
 
-/// Creates each schedule as a migration has paused it, and then resumes them, which backfills the times of the pause.
-async fn export_schedules(migration: &Migration, turn: &Turn, report: &mut Report) -> anyhow::Result<Resumed> {
+/// Exports the limits of task queues, and the schedules. Their resumption backfills the times of the pause.
+async fn export_queues_and_schedules(
+    migration: &Migration,
+    turn: &Turn,
+    report: &mut Report,
+) -> anyhow::Result<Resumed> {
+    let changes = async {
+        settings::copy_queue_settings(migration, Names::default(), report).await?;
+        create_schedules(migration, report).await
+    };
+    let (created, refused) = late::watch(&migration.target, changes).await?;
+    if !created.is_empty() {
+        turn.begin().await;
+        owner::put_data(&migration.target, LACKING_KEY, serde_json::to_string(&refused)?).await?;
+    }
+    schedules::resume_all(&migration.target, created).await
+}
+
+/// Creates each schedule as a migration has paused it. Returns the ids of those that this or an earlier command has created,
+/// and of those that Temporal refuses.
+async fn create_schedules(migration: &Migration, report: &mut Report) -> anyhow::Result<(Vec<String>, Vec<String>)> {
     let (target, mut created, mut refused) = (&migration.target, Vec::new(), Vec::new());
     let lacking =
         owner::data(target, LACKING_KEY).await?.map(|ids| owner::names_in(target, LACKING_KEY, &ids)).transpose()?;
@@ -295,9 +314,5 @@ async fn export_schedules(migration: &Migration, turn: &Turn, report: &mut Repor
         }
     }
     report.count("schedules", created.len());
-    if !created.is_empty() {
-        turn.begin().await;
-        owner::put_data(target, LACKING_KEY, serde_json::to_string(&refused)?).await?;
-    }
-    schedules::resume_all(target, created).await
+    Ok((created, refused))
 }

@@ -7,6 +7,7 @@
 mod cut;
 mod deployments;
 mod orphans;
+mod probe;
 mod run;
 mod survey;
 mod trial;
