@@ -152,7 +152,8 @@ enum Step<R: Remote> {
     Finish {
         #[command(flatten)]
         servers: Servers<R>,
-        /// Finish although open workflows, schedules or other things are refused. They stay behind.
+        /// Finish although open workflows, schedules or other things are refused. They stay behind, but a
+        /// schedule may move with the loss that is named.
         #[arg(long)]
         leave_refused: bool,
         /// Finish an export to Temporal although activities are running. They start again there.

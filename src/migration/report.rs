@@ -8,6 +8,9 @@ use serde::Serialize;
 
 /// Maximum number of problems that a report names. The others are counted, and printed when they are found.
 const NAMED_MAX: usize = 1000;
+/// What has become of the problems of a `finish` with `--leave-refused`.
+pub const GIVEN_UP: &str =
+    "What is named above has stayed behind, but a schedule may have moved with the loss that is named.";
 
 /// Something that was refused, or that differs between the two sides.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]

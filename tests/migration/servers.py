@@ -159,6 +159,11 @@ class Commands:
         await process.communicate()
 
 
+def namespaces(cases):
+    """Returns the flags that give each case a namespace."""
+    return [flag for case in cases for flag in ("--namespace", case.__name__)]
+
+
 async def eventually(condition, seconds=PATIENCE):
     """Returns the first true result of a coroutine function."""
     deadline = time.monotonic() + seconds

@@ -9,7 +9,7 @@ import pytest
 from by_hand import COMPLETE, event_types, poll_activity, run_task, schedule_activity, take_activity
 from held import Held, Kept
 from older import Older
-from servers import PATIENCE, Commands, Everstep, Temporal, copy_again, eventually
+from servers import PATIENCE, Commands, Everstep, Temporal, copy_again, eventually, namespaces
 from temporalio import client as sdk
 from temporalio.api.workflowservice import v1 as api
 from temporalio.client import Client
@@ -17,10 +17,6 @@ from temporalio.client import ScheduleOverlapPolicy as Overlap
 
 ACTIVITY = "TASK_QUEUE_TYPE_ACTIVITY"
 BRIEF = {"start_to_close_timeout": {"seconds": 70}}
-
-
-def namespaces(cases):
-    return [flag for case in cases for flag in ("--namespace", case.__name__)]
 
 
 async def run_at_once(source, own, cases_by_server):

@@ -12,8 +12,9 @@ import pytest
 from by_hand import COMPLETE, run_task
 from held import Held, Kept
 from older import Relay
-from servers import PATIENCE, Commands, Everstep, Temporal, eventually
+from servers import PATIENCE, Commands, Everstep, Temporal, eventually, namespaces
 from temporalio import client as sdk
+from temporalio.api.workflowservice.v1 import PatchScheduleRequest
 from temporalio.client import Client
 from temporalio.service import RPCError
 
@@ -24,6 +25,7 @@ FAIL = {
     "fail_workflow_execution_command_attributes": {"failure": {}},
 }
 FINISH, UNDO = ["import finish"], ["import undo", "--yes"]
+LAGGING = ["a", "b", "c", "d"]
 TRUST = "--trust-deadlines"
 FIRST_PATCH, LAST_PATCH = b"Being resumed", b"Resumed by everstep"
 
@@ -124,6 +126,28 @@ async def an_export_skips_no_time_with_jitter(case):
     await Commands(case.source, case.temporal, case.namespace).run("export finish")
     case.client = await Client.connect(case.temporal.address, namespace=case.namespace)
     await case.assert_each_time_has_run_once()
+
+
+async def an_export_repeats_no_time_that_temporal_delays_more(case):
+    """Temporal's cache of times begins at `start_at`. Each schedule's jitter differs between the servers."""
+    client, names = await Client.connect(case.source.address, namespace=case.namespace), "abcdefghijklmnop"
+    first, every = datetime.fromtimestamp(time.time() // 2 * 2 + 4, UTC), timedelta(seconds=40)
+    offset = timedelta(seconds=first.timestamp() % every.seconds)
+    spec = sdk.ScheduleSpec(intervals=[sdk.ScheduleIntervalSpec(every, offset)], jitter=every, start_at=first)
+    spec.end_at = first + EVERY
+    for name in names:
+        action = sdk.ScheduleActionStartWorkflow("Job", id=name, task_queue="jobs", run_timeout=EVERY / 2)
+        await client.create_schedule(name, sdk.Schedule(action, spec, OVERLAP))
+    await asyncio.sleep(20)
+    await Commands(case.source, case.temporal, case.namespace).run("export finish")
+    await asyncio.sleep((first + every + EVERY - datetime.now(UTC)).total_seconds())
+    target = await Client.connect(case.temporal.address, namespace=case.namespace)
+
+    async def have_run():
+        ids = sorted([run.id[0] async for run in target.list_workflows("WorkflowType = 'Job'")])
+        return set(ids) == set(names) and "".join(ids)
+
+    assert await eventually(have_run) == names
 
 
 async def a_delayed_resumption_keeps_to_a_limit(case):
@@ -497,14 +521,12 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
     on_everstep = [
         a_delayed_resumption_on_everstep_skips_no_time,
         an_export_skips_no_time_with_jitter,
+        an_export_repeats_no_time_that_temporal_delays_more,
         an_export_does_not_end_while_a_schedule_may_be_created,
         an_export_does_not_bring_back_a_schedule_that_has_run_at_the_target,
         an_export_names_the_times_that_a_users_unpause_has_skipped,
         a_backfill_in_progress_is_refused,
     ]
-
-    def namespaces(cases):
-        return [flag for case in cases for flag in ("--namespace", case.__name__)]
 
     async def run_at_once():
         asyncio.get_running_loop().set_default_executor(concurrent.futures.ThreadPoolExecutor(32))
@@ -537,25 +559,58 @@ def test_temporals_chasm_scheduler_is_not_relied_on(tmp_path):
         asyncio.run(run_at_once())
 
 
+async def let_schedules_lag(case):
+    """Creates schedules with five times each, and returns the first time."""
+    case.client = await Client.connect(case.source.address, namespace=case.namespace)
+    first = datetime.fromtimestamp(time.time() // 2 * 2 + 4, UTC)
+    spec = sdk.ScheduleSpec(intervals=[sdk.ScheduleIntervalSpec(EVERY)], start_at=first, end_at=first + 4 * EVERY)
+    for name in LAGGING:
+        action = sdk.ScheduleActionStartWorkflow("Job", id=name, task_queue="jobs")
+        await case.client.create_schedule(name, sdk.Schedule(action, spec, OVERLAP))
+    await asyncio.sleep(6)
+    return first
+
+
+async def an_import_takes_the_times_that_a_scheduler_is_behind(case):
+    async def have_ended():
+        infos = [(await target.get_schedule_handle(name).describe()).info for name in LAGGING]
+        return not any(info.next_action_times for info in infos) and datetime.now(UTC) > first + 5 * EVERY and infos
+
+    first = await let_schedules_lag(case)
+    await case.commands.run(*FINISH)
+    target = await Client.connect(case.target.address, namespace=case.namespace)
+    assert {info.num_actions for info in await eventually(have_ended)} == {5}
+
+
+async def undo_awaits_a_pause_that_a_scheduler_has_yet_to_handle(case):
+    """A real `finish` would have to be killed at a moment that depends on the lag, so this sends its request."""
+
+    async def have_ended():
+        return {(await case.client.get_schedule_handle(name).describe()).info.num_actions for name in LAGGING} == {5}
+
+    await let_schedules_lag(case)
+    for name in LAGGING:
+        ran_until = (await case.client.get_schedule_handle(name).describe()).info.next_action_times[0] - EVERY / 2
+        times = f"It ran until {ran_until.isoformat()}, and was paused at {datetime.now(UTC).isoformat()}"
+        patch = {"pause": f"Paused for a migration by everstep. {times}; earlier note: "}
+        await case.client.workflow_service.patch_schedule(
+            PatchScheduleRequest(namespace=case.namespace, schedule_id=name, identity="everstep-migration", patch=patch)
+        )
+    await case.commands.run(*UNDO, "--force")
+    await eventually(have_ended)
+
+
 def test_a_scheduler_that_lags_skips_no_time(tmp_path):
-    async def move():
-        client, names = await Client.connect(temporal.address), ["a", "b", "c", "d"]
-        first = datetime.fromtimestamp(time.time() // 2 * 2 + 4, UTC)
-        spec = sdk.ScheduleSpec(intervals=[sdk.ScheduleIntervalSpec(EVERY)], start_at=first, end_at=first + 4 * EVERY)
-        for name in names:
-            action = sdk.ScheduleActionStartWorkflow("Job", id=name, task_queue="jobs")
-            await client.create_schedule(name, sdk.Schedule(action, spec, OVERLAP))
-        await asyncio.sleep(6)
-        target.cli("operator namespace delete --namespace default --yes")
-        await Commands(target, temporal, "default").run("import finish")
-        moved = await Client.connect(target.address)
+    async def run_at_once():
+        await asyncio.gather(*(case(Case(temporal, target, None, case.__name__)) for case in cases))
 
-        async def have_ended():
-            infos = [(await moved.get_schedule_handle(name).describe()).info for name in names]
-            return not any(info.next_action_times for info in infos) and datetime.now(UTC) > first + 5 * EVERY and infos
-
-        assert [info.num_actions for info in await eventually(have_ended)] == [5] * 4
-
+    cases = [
+        an_import_takes_the_times_that_a_scheduler_is_behind,
+        undo_awaits_a_pause_that_a_scheduler_has_yet_to_handle,
+    ]
     slow = ["--dynamic-config-value", "worker.schedulerNamespaceStartWorkflowRPS=0.7"]
-    with Temporal(tmp_path / "temporal", *slow) as temporal, Everstep(tmp_path / "target") as target:
-        asyncio.run(move())
+    with (
+        Temporal(tmp_path / "temporal", *slow, *namespaces(cases)) as temporal,
+        Everstep(tmp_path / "target") as target,
+    ):
+        asyncio.run(run_at_once())

@@ -141,6 +141,17 @@ async fn send(server: &Server, id: &str, read: &Schedule, patch: SchedulePatch) 
     bail!("other requests to the schedule {id:?} keep overtaking this command's: run it again")
 }
 
+/// Returns the schedule once it has a migration's note, unless that takes too long.
+pub async fn await_note(server: &Server, id: &str) -> Result<Option<Schedule>, Failed> {
+    let until = Instant::now() + PATIENCE;
+    loop {
+        match describe(server, id).await? {
+            Some(now) if !now.has_note() && Instant::now() < until => sleep(POLL_INTERVAL).await,
+            now => return Ok(now.filter(Schedule::has_note)),
+        }
+    }
+}
+
 async fn pause_until(until: Instant, id: &str) -> anyhow::Result<()> {
     ensure!(Instant::now() < until, "the schedule {id:?} has not handled a request: run the command again");
     sleep(POLL_INTERVAL).await;

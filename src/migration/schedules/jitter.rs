@@ -13,8 +13,9 @@ use super::{before_delayed, describe, times, Schedule, Span, LAG_MAX};
 use crate::server::{Failed, Server};
 use crate::{now, rfc3339, runs};
 
-/// A span without any time. Its backfill makes Temporal fill the cache anew for the next one.
-pub const REFILL: Span = (SECOND / 2, SECOND / 2 + MILLISECOND);
+/// A span without any time, in the year 2198. Temporal fills the cache anew for a span before the cached ones, so after this one's
+/// backfill, the next begins by nominal times. From the cache, it would begin by due times, which differ from Everstep's.
+pub const REFILL: Span = (2_000_000 * HOUR + SECOND / 2, 2_000_000 * HOUR + SECOND / 2 + MILLISECOND);
 /// The cache has 14 times, of which Temporal needs the last five for its lists.
 const SHORT_TIMES_MAX: usize = 6;
 /// Longest wait for a schedule's next time, and how often the schedule is asked meanwhile.

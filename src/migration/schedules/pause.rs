@@ -28,8 +28,9 @@ pub async fn pause(server: &Server, id: &str) -> anyhow::Result<Option<Schedule>
             continue;
         }
         let mut doubts = Doubts::default();
-        if !schedule.has_note() {
-            taken_over::name(server, id, &schedule, had_note, &mut doubts).await?;
+        let may_be_taken_over = !schedule.has_note() && !schedule.is_as_created();
+        if may_be_taken_over && taken_over::name(server, id, &schedule, had_note, &mut doubts).await?.is_some() {
+            continue;
         }
         doubts.require_none(id)?;
         if schedule.is_paused() {

@@ -94,10 +94,10 @@ pub(super) async fn resume(server: &Server, id: &str) -> anyhow::Result<()> {
             ));
         }
         latest = match (schedule.pause, schedule.resumed_after) {
-            (None, None) => {
-                taken_over::name(server, id, &schedule, had_note, &mut doubts).await?;
-                return Ok(doubts.require_none(id)?);
-            }
+            (None, None) => match taken_over::name(server, id, &schedule, had_note, &mut doubts).await? {
+                None => return Ok(doubts.require_none(id)?),
+                paused => paused,
+            },
             (Some(_), _) if schedule.state().paused => {
                 let of_failure = SchedulePatch { pause: schedule.state().notes, ..Default::default() };
                 change::patch(server, id, &schedule, of_failure).await?
@@ -147,8 +147,9 @@ async fn make_up(
         }
         spans.retain(|_| left > 0);
     }
-    let spans = (schedule.pause.is_some() && schedule.jitter() > 0).then_some(jitter::REFILL).into_iter().chain(spans);
-    let spans = spans.map(|(after, end)| (after + MILLISECOND, end.min(until.unwrap_or(end))));
+    let refill = (schedule.pause.is_some() && schedule.jitter() > 0 && !server.is_everstep()).then_some(jitter::REFILL);
+    let spans = spans.into_iter().map(|(after, end)| (after, end.min(until.unwrap_or(end))));
+    let spans = refill.into_iter().chain(spans).map(|(after, end)| (after + MILLISECOND, end));
     let backfills = spans.filter(|(start, end)| start <= end).map(|(start, end)| BackfillRequest {
         start_time: Some(timestamp(start)),
         end_time: Some(timestamp(end)),

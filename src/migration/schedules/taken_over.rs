@@ -9,16 +9,17 @@ use super::{change, scheduler, times, Schedule, LAG_MAX};
 use crate::rfc3339;
 use crate::server::Server;
 
-/// Names a schedule without a migration's note if it has missed times. It `had_note` if this command has seen one.
+/// Names a schedule without a migration's note if it has missed times. It `had_note` if this command has seen one. Returns the
+/// schedule if it has got a note after all, because it had yet to handle the pause of an interrupted command.
 pub async fn name(
     server: &Server,
     id: &str,
     schedule: &Schedule,
     had_note: bool,
     doubts: &mut Doubts,
-) -> anyhow::Result<()> {
-    if server.is_everstep() || schedule.is_as_created() {
-        return Ok(());
+) -> anyhow::Result<Option<Schedule>> {
+    if server.is_everstep() {
+        return Ok(None);
     }
     let Some(requests) = Requests::until_own(server, id).await? else {
         let may_be = server.was_interrupted() && !had_note && !schedule.state().paused;
@@ -27,16 +28,21 @@ pub async fn name(
                 "{server} does not show whether a user has ended an interrupted command's pause of the schedule {id:?}: {BACKFILL}"
             ));
         }
-        return Ok(());
+        return Ok(None);
     };
-    let Some((own, later)) = requests.last_own() else { return Ok(()) };
+    let Some((own, later)) = requests.last_own() else { return Ok(None) };
     let steps = own.state.as_ref().map(|state| Steps::parse(state).0).unwrap_or_default();
     let of_user = later.iter().find(|request| request.state.is_some());
     let (after, until) = match (steps.pause, steps.resumed_after) {
         (Some(pause), _) => (pause.taken_until, of_user.unwrap_or(own).time),
         (None, Some(after)) => (after, own.time),
-        (None, None) => return Ok(()),
+        (None, None) => return Ok(None),
     };
+    if steps.pause.is_some() && later.is_empty() && !schedule.state().paused {
+        if let noted @ Some(_) = change::await_note(server, id).await? {
+            return Ok(noted);
+        }
+    }
     let is_counted = steps.counted_until.is_some();
     // An update may have replaced the spec that had those times.
     let has_new_spec = steps.pause.is_some()
@@ -45,7 +51,7 @@ pub async fn name(
     if !is_counted && !has_new_spec {
         let missed = times(server, id, after, until + LAG_MAX).await?;
         if schedule.remaining_actions() == 0 || missed.into_iter().all(|time| schedule.has_started(time)) {
-            return Ok(());
+            return Ok(None);
         }
     }
     let limit = if is_counted { ", although its limit was lowered for them" } else { "" };
@@ -55,5 +61,5 @@ pub async fn name(
         rfc3339(after),
         rfc3339(until)
     ));
-    change::conclude(server, id, schedule).await
+    change::conclude(server, id, schedule).await.map(|()| None)
 }

@@ -29,7 +29,7 @@ use crate::condition::Condition;
 use crate::lists::Pages;
 use crate::progress::Progress;
 use crate::references::References;
-use crate::report::{Problem, Report};
+use crate::report::{Problem, Report, GIVEN_UP};
 use crate::server::Server;
 use crate::settings::{self, Names};
 use crate::turn::Turn;
@@ -77,7 +77,7 @@ pub async fn finish(migration: &Arc<Migration>, concessions: Concessions) -> any
         false => format!("{done} It has the work {covered}."),
     };
     let is_ok = report.problem_count == 0 || concessions.leave_refused;
-    Ok(Report { ok: is_ok, ..report.conclude(outcome, format!("{done} What is named above has stayed behind.")) })
+    Ok(Report { ok: is_ok, ..report.conclude(outcome, format!("{done} {GIVEN_UP}")) })
 }
 
 /// Does what follows the end of the import at the target.

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::future::ready;
 use std::sync::Arc;
 
-use anyhow::{bail, ensure};
+use anyhow::{bail, ensure, Context};
 use everstep_base::client::MIGRATION_CLIENT;
 use futures::{StreamExt, TryStreamExt};
 use proto::temporal::api::common::v1::WorkflowExecution;
@@ -21,7 +21,7 @@ use super::{
     CUT_KEY, FINISHED_KEY,
 };
 use crate::progress::Progress;
-use crate::report::{Problem, Report};
+use crate::report::{Problem, Report, GIVEN_UP};
 use crate::schedules::{given_up, Pause, Resumed};
 use crate::settings::{self, refusal, Names};
 use crate::to_everstep::SEALING_TIME;
@@ -76,34 +76,13 @@ pub async fn finish(migration: &Arc<Migration>, concessions: Concessions) -> any
     for id in &given_up::recorded(&migration.target).await? - &given_up::named_in(&report) {
         report.problem(given_up::problem(&id));
     }
-    let [from, lately, at] = [created.copied_until, cut - MESSAGE_TIME, cut].map(rfc3339);
-    // Temporal tells the parent and the children of a closed run as soon as it has that run. Only the runs that have closed
-    // lately must reach them.
-    export_runs(
-        migration,
-        &created.target,
-        &format!("CloseTime >= '{from}' AND CloseTime < '{lately}'"),
-        cut,
-        &mut report,
-    )
-    .await?;
-    // The cut keeps the source's callbacks quiet, so it must outlast a disaster too.
-    tokio::join!(durable::require_for_seal(&migration.source, concessions), sleep(SEALING_TIME)).0?;
-    let parents = export_parents(migration, &created.target, cut, &mut report).await?;
-    let open = migration.source.open_runs_query().await?.to_owned();
-    let closed_since = format!("CloseTime > '{at}'");
-    for query in [open, closed_since.clone(), format!("CloseTime >= '{lately}' AND CloseTime <= '{at}'")] {
-        export_runs(migration, &created.target, &query, cut, &mut report).await?;
-    }
-    // A parent that has timed out at Temporal has done so at the source too, or is about to.
-    let timed_out = runs::listed(&migration.source, &closed_since).map_ok(|info| runs::execution(&info));
-    orphans::end_all(migration, futures::stream::iter(parents).map(Ok).chain(timed_out), cut).await?;
+    export_all_runs(migration, &created, cut, concessions, &mut report).await?;
     deployments::export(migration, &mut report).await?;
     endpoints::copy(migration, &mut report).await?;
     let resumed = export_queues_and_schedules(migration, &turn, &mut report).await?;
     report.count("seconds", started.elapsed().as_secs_f64().ceil() as i64);
     turn.end().await;
-    resumed.require_clear()?;
+    resumed.require_clear().context("the hand-over is not complete until you run `finish` again")?;
     if report.problem_count > 0 && !concessions.leave_refused {
         let advice = "What is named above has not arrived. Before you start workers, run `finish` again, or give it up with --leave-refused.";
         return Ok(report.conclude("", advice));
@@ -115,7 +94,7 @@ pub async fn finish(migration: &Arc<Migration>, concessions: Concessions) -> any
     }
     let is_cut = owner::is_cut_for(&migration.source, created.successor()).await?;
     ensure!(is_cut, "the source has been reopened by force meanwhile: both may be serving");
-    Ok(Report { ok: true, ..report.conclude(&done, format!("{done} What is named above has stayed behind.")) })
+    Ok(Report { ok: true, ..report.conclude(&done, format!("{done} {GIVEN_UP}")) })
 }
 
 /// Brings the source to rest and fixes the cut. Returns `None` if something would stay behind that the operator has not
@@ -190,6 +169,32 @@ async fn prepare(
     );
     record(migration, CUT_KEY, cut).await?;
     Ok(Some(cut))
+}
+
+/// Exports the runs that `copy` has not, as they were at the cut.
+async fn export_all_runs(
+    migration: &Arc<Migration>,
+    created: &Created,
+    cut: i64,
+    concessions: Concessions,
+    report: &mut Report,
+) -> anyhow::Result<()> {
+    let [from, lately, at] = [created.copied_until, cut - MESSAGE_TIME, cut].map(rfc3339);
+    // Temporal tells the parent and the children of a closed run as soon as it has that run. Only the runs that have closed
+    // lately must reach them.
+    export_runs(migration, &created.target, &format!("CloseTime >= '{from}' AND CloseTime < '{lately}'"), cut, report)
+        .await?;
+    // The cut keeps the source's callbacks quiet, so it must outlast a disaster too.
+    tokio::join!(durable::require_for_seal(&migration.source, concessions), sleep(SEALING_TIME)).0?;
+    let parents = export_parents(migration, &created.target, cut, report).await?;
+    let open = migration.source.open_runs_query().await?.to_owned();
+    let closed_since = format!("CloseTime > '{at}'");
+    for query in [open, closed_since.clone(), format!("CloseTime >= '{lately}' AND CloseTime <= '{at}'")] {
+        export_runs(migration, &created.target, &query, cut, report).await?;
+    }
+    // A parent that has timed out at Temporal has done so at the source too, or is about to.
+    let timed_out = runs::listed(&migration.source, &closed_since).map_ok(|info| runs::execution(&info));
+    orphans::end_all(migration, futures::stream::iter(parents).map(Ok).chain(timed_out), cut).await
 }
 
 /// Exports the open runs that have open children, from the roots down. A child that timed out at Temporal before its
