@@ -139,7 +139,9 @@ async def an_export_repeats_no_time_that_temporal_delays_more(case):
         action = sdk.ScheduleActionStartWorkflow("Job", id=name, task_queue="jobs", run_timeout=EVERY / 2)
         await client.create_schedule(name, sdk.Schedule(action, spec, OVERLAP))
     await asyncio.sleep(20)
-    await Commands(case.source, case.temporal, case.namespace).run("export finish")
+    commands = Commands(case.source, case.temporal, case.namespace)
+    await (await commands.start("export finish")).communicate()  # It may name a time that is still delayed.
+    await commands.run("export finish")
     await asyncio.sleep((first + every + EVERY - datetime.now(UTC)).total_seconds())
     target = await Client.connect(case.temporal.address, namespace=case.namespace)
 
@@ -148,6 +150,17 @@ async def an_export_repeats_no_time_that_temporal_delays_more(case):
         return set(ids) == set(names) and "".join(ids)
 
     assert await eventually(have_run) == names
+
+
+async def an_export_names_a_time_that_only_temporals_cache_has(case):
+    client, every = await Client.connect(case.source.address, namespace=case.namespace), timedelta(days=1000)
+    interval = sdk.ScheduleIntervalSpec(every, timedelta(seconds=int(time.time() + 3) % every.total_seconds()))
+    action = sdk.ScheduleActionStartWorkflow("Job", id="job", task_queue="jobs")
+    await client.create_schedule("job", sdk.Schedule(action, sdk.ScheduleSpec(intervals=[interval], jitter=every / 25)))
+    await asyncio.sleep(3)
+    commands = Commands(case.source, case.temporal, case.namespace)
+    assert "jitter delays a time" in await commands.run("export finish", code=1)
+    await commands.run("export finish")
 
 
 async def a_delayed_resumption_keeps_to_a_limit(case):
@@ -521,6 +534,7 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
     on_everstep = [
         a_delayed_resumption_on_everstep_skips_no_time,
         an_export_skips_no_time_with_jitter,
+        an_export_names_a_time_that_only_temporals_cache_has,
         an_export_repeats_no_time_that_temporal_delays_more,
         an_export_does_not_end_while_a_schedule_may_be_created,
         an_export_does_not_bring_back_a_schedule_that_has_run_at_the_target,

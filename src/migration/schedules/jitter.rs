@@ -2,6 +2,7 @@
 //!
 //! Temporal takes that time only if it is among the few next times that its scheduler has cached. A short backfill that reaches
 //! until the end of the pause leaves it there. After a long or a delayed one, only the schedule's actions show what became of it.
+//! An update or a new run of the scheduler empties the cache, so the time is not safe until it is due.
 
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use proto::temporal::api::common::v1::WorkflowExecution;
 use statemachine::time::{HOUR, MILLISECOND, SECOND};
 use tokio::time::sleep;
 
+use super::requests::Requests;
 use super::{before_delayed, describe, times, Schedule, Span, LAG_MAX};
 use crate::server::{Failed, Server};
 use crate::{now, rfc3339, runs};
@@ -21,11 +23,15 @@ const SHORT_TIMES_MAX: usize = 6;
 /// Longest wait for a schedule's next time, and how often the schedule is asked meanwhile.
 const WAIT_MAX: i64 = 60 * SECOND;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Longest wait for a time that is in the cache. An export keeps its workers waiting meanwhile.
+const CACHED_WAIT_MAX: i64 = 10 * SECOND;
 /// How long Temporal keeps a closed workflow at least.
 const RETENTION_MIN: i64 = HOUR;
 
 pub enum Fate {
     Taken,
+    /// It is due later, and only in the cache.
+    Cached(i64),
     Skipped(i64),
     Unknown(i64),
 }
@@ -73,7 +79,15 @@ pub async fn fate(
     if let [REFILL, (after, until)] = *backfilled {
         let from = before_delayed(server, id, schedule, until).await?;
         if is_short(server, id, after, until).await? && times(server, id, from, ended).await?.is_empty() {
-            return Ok(Fate::Taken);
+            if due - now() > CACHED_WAIT_MAX {
+                return Ok(Fate::Cached(due));
+            }
+            sleep(Duration::from_nanos((due - now()).max(0).unsigned_abs())).await;
+            let of_this_run = Requests::read(server, id, ended - LAG_MAX).await?.unwrap_or_default();
+            if of_this_run.last_own().is_some_and(|(own, later)| !own.is_update && !later.iter().any(|it| it.is_update))
+            {
+                return Ok(Fate::Taken);
+            }
         }
     }
     // Temporal may take it late, together with the next one.

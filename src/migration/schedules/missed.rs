@@ -88,20 +88,26 @@ pub async fn since(
     let from = before_delayed(server, id, schedule, after).await?;
     let latest = now().saturating_add(schedule.jitter()).saturating_add(LAG_MAX);
     let Some(&first) = times(server, id, from, latest).await?.first() else { return Ok(None) };
-    let mut doubt = |times| {
-        doubts.add(format!("{server} does not show whether the schedule {id:?} skips {times}: {BACKFILL}"));
-    };
+    let unknown = |times| format!("{server} does not show whether the schedule {id:?} skips {times}: {BACKFILL}");
     let Some((ended, backfilled)) = scheduler::resumption(server, id, after).await? else {
         if !schedule.has_started(first) && first <= schedule.read_at && schedule.actions_left() > 0 {
-            doubt(format!("its times from {} on", rfc3339(first)));
+            doubts.add(unknown(format!("its times from {} on", rfc3339(first))));
         }
         return Ok(None);
     };
     let until = match jitter::fate(server, id, schedule, ended, &backfilled).await? {
         Fate::Taken => ended,
+        Fate::Cached(due) => {
+            doubts.add(format!(
+                "jitter delays a time of the schedule {id:?} until {}. {server} does not list it, and drops it if the schedule is \
+                 updated before: if it has no workflow then, trigger the schedule",
+                rfc3339(due)
+            ));
+            ended
+        }
         Fate::Skipped(due) => due,
         Fate::Unknown(due) => {
-            doubt(format!("its time {}", rfc3339(due)));
+            doubts.add(unknown(format!("its time {}", rfc3339(due))));
             ended
         }
     };
