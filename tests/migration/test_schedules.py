@@ -12,7 +12,7 @@ import pytest
 from by_hand import COMPLETE, run_task
 from held import Held, Kept
 from older import Relay
-from servers import PATIENCE, Commands, Everstep, Temporal, eventually, namespaces
+from servers import PATIENCE, Commands, Everstep, Temporal, copy_again, eventually, namespaces
 from temporalio import client as sdk
 from temporalio.api.workflowservice.v1 import PatchScheduleRequest
 from temporalio.client import Client
@@ -25,6 +25,7 @@ FAIL = {
     "fail_workflow_execution_command_attributes": {"failure": {}},
 }
 FINISH, UNDO = ["import finish"], ["import undo", "--yes"]
+DELAYED = "abcdefghijklmnop"
 LAGGING = ["a", "b", "c", "d"]
 TRUST = "--trust-deadlines"
 FIRST_PATCH, LAST_PATCH = b"Being resumed", b"Resumed by everstep"
@@ -42,8 +43,9 @@ class WithoutData(Relay):
 class Case:
     """A namespace with a schedule whose workflows may overlap and soon end, so that a repeated time shows."""
 
-    def __init__(self, source, target, temporal, namespace):
+    def __init__(self, source, target, temporal, namespace, everstep=None):
         self.source, self.target, self.temporal, self.namespace = source, target, temporal, namespace
+        self.everstep = everstep
         self.commands = Commands(target, source, namespace, TRUST)
 
     async def create(self, jitter=None, limit=0, policy=OVERLAP, timeout=EVERY / 2):
@@ -128,28 +130,55 @@ async def an_export_skips_no_time_with_jitter(case):
     await case.assert_each_time_has_run_once()
 
 
-async def an_export_repeats_no_time_that_temporal_delays_more(case):
-    """Temporal's cache of times begins at `start_at`. Each schedule's jitter differs between the servers."""
-    client, names = await Client.connect(case.source.address, namespace=case.namespace), "abcdefghijklmnop"
+async def create_with_one_delayed_time(case):
+    """Each schedule's jitter differs between the servers. Returns when all times are due."""
+    client = await Client.connect(case.source.address, namespace=case.namespace)
     first, every = datetime.fromtimestamp(time.time() // 2 * 2 + 4, UTC), timedelta(seconds=40)
     offset = timedelta(seconds=first.timestamp() % every.seconds)
     spec = sdk.ScheduleSpec(intervals=[sdk.ScheduleIntervalSpec(every, offset)], jitter=every, start_at=first)
     spec.end_at = first + EVERY
-    for name in names:
+    for name in DELAYED:
         action = sdk.ScheduleActionStartWorkflow("Job", id=name, task_queue="jobs", run_timeout=EVERY / 2)
         await client.create_schedule(name, sdk.Schedule(action, spec, OVERLAP))
-    await asyncio.sleep(20)
-    commands = Commands(case.source, case.temporal, case.namespace)
-    await (await commands.start("export finish")).communicate()  # It may name a time that is still delayed.
-    await commands.run("export finish")
-    await asyncio.sleep((first + every + EVERY - datetime.now(UTC)).total_seconds())
-    target = await Client.connect(case.temporal.address, namespace=case.namespace)
+    return first + every
 
+
+async def export_and_assert_that_each_has_run_once(case, own, other, due):
     async def have_run():
         ids = sorted([run.id[0] async for run in target.list_workflows("WorkflowType = 'Job'")])
-        return set(ids) == set(names) and "".join(ids)
+        return set(ids) == set(DELAYED) and "".join(ids)
 
-    assert await eventually(have_run) == names
+    commands = Commands(own, other, case.namespace, TRUST)
+    await (await commands.start("export finish")).communicate()  # It may name a time that is still delayed.
+    await commands.run("export finish")
+    await asyncio.sleep((due + EVERY - datetime.now(UTC)).total_seconds())
+    target = await Client.connect(other.address, namespace=case.namespace)
+    assert await eventually(have_run) == DELAYED
+
+
+async def an_export_repeats_no_time_that_temporal_delays_more(case):
+    """Temporal's cache of times begins at `start_at`."""
+    due = await create_with_one_delayed_time(case)
+    await asyncio.sleep(20)
+    await export_and_assert_that_each_has_run_once(case, case.source, case.temporal, due)
+
+
+async def a_move_back_repeats_no_time_that_everstep_delays_more(case):
+    due = await create_with_one_delayed_time(case)
+    await asyncio.sleep(12)
+    await case.commands.run(*FINISH)
+    await asyncio.to_thread(case.temporal.cli, f"operator namespace delete --namespace {case.namespace} --yes")
+    await copy_again(Commands(case.target, case.temporal, case.namespace), "export")
+    await export_and_assert_that_each_has_run_once(case, case.target, case.temporal, due)
+
+
+async def a_further_move_repeats_no_time_that_everstep_delays_more(case):
+    due = await create_with_one_delayed_time(case)
+    await asyncio.sleep(12)
+    await case.commands.run(*FINISH)
+    await export_and_assert_that_each_has_run_once(case, case.target, case.everstep, due)
+    last = await Client.connect(case.everstep.address, namespace=case.namespace)
+    assert {(await last.get_schedule_handle(name).describe()).info.num_actions for name in DELAYED} == {1}
 
 
 async def an_export_names_a_time_that_only_temporals_cache_has(case):
@@ -506,6 +535,8 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         a_delayed_resumption_skips_no_time,
         a_delayed_resumption_skips_no_time_with_jitter,
         a_long_pause_skips_no_time_with_jitter,
+        a_move_back_repeats_no_time_that_everstep_delays_more,
+        a_further_move_repeats_no_time_that_everstep_delays_more,
         a_delayed_resumption_keeps_to_a_limit,
         a_request_that_comes_after_the_next_command_repeats_no_time,
         no_command_goes_on_while_a_request_may_arrive,
@@ -547,7 +578,7 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         async with asyncio.TaskGroup() as group:
             for source, cases in ((temporal, on_temporal), (everstep, on_everstep)):
                 for case in cases:
-                    group.create_task(case(Case(source, target, temporal, case.__name__)))
+                    group.create_task(case(Case(source, target, temporal, case.__name__, everstep)))
 
     with (
         Temporal(tmp_path / "temporal", *namespaces(on_temporal), can_import=True) as temporal,

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use proto::temporal::api::common::v1::WorkflowExecution;
-use statemachine::time::{HOUR, MILLISECOND, SECOND};
+use statemachine::time::{nanos_of_timestamp, HOUR, MILLISECOND, SECOND};
 use tokio::time::sleep;
 
 use super::requests::Requests;
@@ -44,6 +44,17 @@ async fn delayed_at(server: &Server, id: &str, schedule: &Schedule, time: i64) -
     let (from, latest) = (before_delayed(server, id, schedule, time).await?, time.saturating_add(schedule.jitter()));
     let (all, later) = (times(server, id, from, latest).await?, times(server, id, time, latest).await?);
     Ok(all.into_iter().find(|due| *due > time && !later.contains(due)))
+}
+
+/// Returns when the time is due that jitter delays on Everstep, if the source of an import has taken it already. Everstep then does
+/// not list it as a future time.
+pub async fn taken_early(server: &Server, id: &str, schedule: &Schedule) -> Result<Option<i64>, Failed> {
+    if !server.is_everstep() {
+        return Ok(None);
+    }
+    let next = schedule.info().future_action_times.first().map_or(i64::MAX, nanos_of_timestamp);
+    let delayed = delayed_at(server, id, schedule, schedule.read_at).await?;
+    Ok(delayed.filter(|due| *due < next && schedule.actions_left() > 0))
 }
 
 async fn is_short(server: &Server, id: &str, after: i64, until: i64) -> Result<bool, Failed> {

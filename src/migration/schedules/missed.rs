@@ -100,7 +100,7 @@ pub async fn since(
         Fate::Cached(due) => {
             doubts.add(format!(
                 "jitter delays a time of the schedule {id:?} until {}. {server} does not list it, and drops it if the schedule is \
-                 updated before: if it has no workflow then, trigger the schedule",
+                 updated or moved before: if it has no workflow then, trigger the schedule",
                 rfc3339(due)
             ));
             ended

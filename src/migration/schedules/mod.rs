@@ -378,7 +378,11 @@ async fn before_delayed(server: &Server, id: &str, schedule: &Schedule, time: i6
 /// Returns the nominal time until which Temporal has dealt with a schedule's times, if they have jitter. Everstep delays a time by
 /// another amount, so it could take one again that was due on Temporal.
 pub async fn handled_until(server: &Server, id: &str, schedule: &Schedule) -> Result<Option<i64>, Failed> {
-    if server.is_everstep() || schedule.jitter() <= 0 {
+    if server.is_everstep() {
+        // Only a time that Temporal has taken is handled before it is due.
+        return Ok(schedule.pause.filter(|pause| pause.taken_until > pause.time).map(|pause| pause.time));
+    }
+    if schedule.jitter() <= 0 {
         return Ok(None);
     }
     let info =
