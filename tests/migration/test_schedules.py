@@ -130,7 +130,7 @@ async def an_export_skips_no_time_with_jitter(case):
     await case.assert_each_time_has_run_once()
 
 
-async def create_with_one_delayed_time(case):
+async def create_with_one_delayed_time(case, limit=0):
     """Each schedule's jitter differs between the servers. Returns when all times are due."""
     client = await Client.connect(case.source.address, namespace=case.namespace)
     first, every = datetime.fromtimestamp(time.time() // 2 * 2 + 4, UTC), timedelta(seconds=40)
@@ -139,7 +139,8 @@ async def create_with_one_delayed_time(case):
     spec.end_at = first + EVERY
     for name in DELAYED:
         action = sdk.ScheduleActionStartWorkflow("Job", id=name, task_queue="jobs", run_timeout=EVERY / 2)
-        await client.create_schedule(name, sdk.Schedule(action, spec, OVERLAP))
+        state = sdk.ScheduleState(limited_actions=limit > 0, remaining_actions=limit)
+        await client.create_schedule(name, sdk.Schedule(action, spec, OVERLAP, state))
     return first + every
 
 
@@ -173,12 +174,14 @@ async def a_move_back_repeats_no_time_that_everstep_delays_more(case):
 
 
 async def a_further_move_repeats_no_time_that_everstep_delays_more(case):
-    due = await create_with_one_delayed_time(case)
+    """Everstep would not start the workflow again, but use up an action."""
+    due = await create_with_one_delayed_time(case, limit=2)
     await asyncio.sleep(12)
     await case.commands.run(*FINISH)
     await export_and_assert_that_each_has_run_once(case, case.target, case.everstep, due)
     last = await Client.connect(case.everstep.address, namespace=case.namespace)
-    assert {(await last.get_schedule_handle(name).describe()).info.num_actions for name in DELAYED} == {1}
+    for name in DELAYED:
+        assert (await last.get_schedule_handle(name).describe()).schedule.state.remaining_actions == 1
 
 
 async def an_export_names_a_time_that_only_temporals_cache_has(case):
