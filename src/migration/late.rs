@@ -35,6 +35,22 @@ pub async fn require_none(server: &Server) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Like [`require_none`], for an `undo`. Where no command can record it, a request to pause a schedule may have left no trace yet.
+pub async fn require_no_pause(server: &Server) -> anyhow::Result<()> {
+    require_none(server).await?;
+    if server.is_everstep() || server.trusts_deadlines || can_record(server).await? {
+        return Ok(());
+    }
+    // This changes nothing.
+    match owner::put_all_data(server, Vec::<(String, _)>::new()).await {
+        Err(failed) if failed.is_not_offered() => {
+            ensure!(schedules::ids(server).await?.is_empty(), MayArrive(server.to_string()));
+            Ok(())
+        }
+        answer => Ok(answer?),
+    }
+}
+
 /// Runs changes of schedules or task queues. Fails if a request for them, or for earlier ones, may still arrive.
 pub async fn watch<T>(server: &Server, changes: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     if server.is_everstep() {

@@ -181,7 +181,7 @@ pub async fn reopen(source: &Server, target: &Server, own: i64) -> anyhow::Resul
 
 /// Lets a source serve again, whoever has taken over by now.
 pub async fn reopen_by_force(source: &Server) -> anyhow::Result<()> {
-    late::require_none(source).await?;
+    late::require_no_pause(source).await?;
     let seen = successor(source).await?;
     let mut closed = while_successor(source, [None, seen]);
     let mut may_open_later = false;

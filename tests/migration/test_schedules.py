@@ -238,12 +238,13 @@ async def a_finish_hands_nothing_over_after_an_unanswered_request(case):
     await case.assert_each_time_has_run_once()
 
 
-async def without_the_namespaces_data_a_note_shows_that_a_request_may_arrive(case):
+async def nor_does_one_that_may_not_write_the_namespaces_data(case):
     await case.create()
     with WithoutData(case.source) as case.source:
+        careful = Commands(case.target, case.source, case.namespace)
         async with case.killed(FINISH, "PatchSchedule"):
-            pass
-        assert TRUST in await Commands(case.target, case.source, case.namespace).run(*UNDO, code=1)
+            assert TRUST in await careful.run(*UNDO, "--force", code=1)
+        assert TRUST in await careful.run(*FINISH, code=1)
         await Commands(case.target, case.source, case.namespace, TRUST).run(*UNDO)
     await case.assert_each_time_has_run_once()
 
@@ -544,7 +545,7 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         a_request_that_comes_after_the_next_command_repeats_no_time,
         no_command_goes_on_while_a_request_may_arrive,
         a_finish_hands_nothing_over_after_an_unanswered_request,
-        without_the_namespaces_data_a_note_shows_that_a_request_may_arrive,
+        nor_does_one_that_may_not_write_the_namespaces_data,
         finish_names_the_times_that_a_users_unpause_has_skipped,
         undo_names_those_times_in_a_later_run_of_the_scheduler,
         undo_names_a_limit_that_was_lowered_for_nothing,

@@ -71,7 +71,7 @@ impl Claim {
 pub async fn undo(migration: &Migration) -> anyhow::Result<bool> {
     let (target, epoch) = (&migration.target, unfinished(migration).await?.import_epoch);
     target.change_import(epoch, Kind::Claim(ops::Claim { claim: UNDO_CLAIM, only_from: 0 })).await?;
-    late::require_none(&migration.source).await?;
+    late::require_no_pause(&migration.source).await?;
     let undone = async {
         let successor = Claim { id: UNDO_CLAIM, epoch }.reopen(migration).await?;
         ensure!(successor != Some(epoch), owner::IS_CUT);
