@@ -36,7 +36,9 @@ pub fn decide(
     check_names_of_run(ctx, sent.task_queue.as_ref(), &sent.cron_schedule).map_err(bad)?;
     let mut sent = check(ctx, sent, scope)?;
     fill_in(ctx, run, &mut sent);
-    let backoff = wait_before_next_run(ctx, run, nanos_or_zero(sent.backoff_start_interval.as_ref()));
+    let asked = nanos_or_zero(sent.backoff_start_interval.as_ref());
+    let backoff = wait_before_next_run(ctx, run, asked);
+    let recorded = if ctx.has(Rule::ContinuedEventHasAskedBackoff) { asked } else { backoff };
     let new_run_id = ctx.new_id();
     let new = new_run(ctx, run, &sent, backoff)?;
     run.row.reset_points.clone_from(&new.started.prev_auto_reset_points);
@@ -48,7 +50,7 @@ pub fn decide(
         workflow_run_timeout: new.started.workflow_run_timeout,
         workflow_task_timeout: new.started.workflow_task_timeout,
         workflow_task_completed_event_id: scope.completed_event_id,
-        backoff_start_interval: duration_if_set(backoff),
+        backoff_start_interval: duration_if_set(recorded),
         initiator: sent.initiator,
         failure: sent.failure,
         last_completion_result: sent.last_completion_result,
