@@ -639,7 +639,8 @@ async def undo_awaits_a_pause_that_a_scheduler_has_yet_to_handle(case):
 
     await let_schedules_lag(case)
     for name in LAGGING:
-        ran_until = (await case.client.get_schedule_handle(name).describe()).info.next_action_times[0] - EVERY / 2
+        left = (await case.client.get_schedule_handle(name).describe()).info.next_action_times
+        ran_until = left[0] - EVERY / 2 if left else datetime.now(UTC)
         times = f"It ran until {ran_until.isoformat()}, and was paused at {datetime.now(UTC).isoformat()}"
         patch = {"pause": f"Paused for a migration by everstep. {times}; earlier note: "}
         await case.client.workflow_service.patch_schedule(

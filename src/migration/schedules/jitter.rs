@@ -53,7 +53,7 @@ pub async fn taken_early(server: &Server, id: &str, schedule: &Schedule) -> Resu
         return Ok(None);
     }
     let next = schedule.info().future_action_times.first().map_or(i64::MAX, nanos_of_timestamp);
-    let delayed = delayed_at(server, id, schedule, schedule.read_at).await?;
+    let delayed = delayed_at(server, id, schedule, schedule.worked_until()).await?;
     Ok(delayed.filter(|due| *due < next && schedule.actions_left() > 0))
 }
 

@@ -95,6 +95,10 @@ pub async fn since(
         }
         return Ok(None);
     };
+    let began = backfilled.iter().find(|span| **span != jitter::REFILL).map_or(from, |(after, _)| *after);
+    // The source of an export may have taken a time that Temporal's jitter was still delaying.
+    let from = from.max(began);
+    let Some(&first) = times(server, id, from, latest).await?.first() else { return Ok(None) };
     let until = match jitter::fate(server, id, schedule, ended, &backfilled).await? {
         Fate::Taken => ended,
         Fate::Cached(due) => {
@@ -113,7 +117,6 @@ pub async fn since(
     };
     let (span, mut left) = ((from, schedule.counted_until.unwrap_or(until)), usize::MAX);
     if schedule.state().limited_actions && schedule.counted_until.is_none() {
-        let began = backfilled.iter().find(|span| **span != jitter::REFILL).map_or(from, |(after, _)| *after);
         left = actions_left(server, id, schedule, (span, began), doubts).await?;
     }
     Ok((first <= span.1).then_some((span, left)))
