@@ -20,6 +20,7 @@ from temporalio.service import RPCError
 
 EVERY = timedelta(seconds=2)
 OVERLAP = sdk.SchedulePolicy(overlap=sdk.ScheduleOverlapPolicy.ALLOW_ALL)
+BUFFER_ALL = sdk.SchedulePolicy(overlap=sdk.ScheduleOverlapPolicy.BUFFER_ALL)
 FAIL = {
     "command_type": "COMMAND_TYPE_FAIL_WORKFLOW_EXECUTION",
     "fail_workflow_execution_command_attributes": {"failure": {}},
@@ -130,18 +131,19 @@ async def an_export_skips_no_time_with_jitter(case):
     await case.assert_each_time_has_run_once()
 
 
-async def create_with_one_delayed_time(case, limit=0):
+async def create_with_one_delayed_time(case, limit=0, is_last=True):
     """Each schedule's jitter differs between the servers. Returns when all times are due."""
     client = await Client.connect(case.source.address, namespace=case.namespace)
-    first, every = datetime.fromtimestamp(time.time() // 2 * 2 + 4, UTC), timedelta(seconds=40)
-    offset = timedelta(seconds=first.timestamp() % every.seconds)
-    spec = sdk.ScheduleSpec(intervals=[sdk.ScheduleIntervalSpec(every, offset)], jitter=every, start_at=first)
-    spec.end_at = first + EVERY
+    first, jitter = datetime.fromtimestamp(time.time() // 2 * 2 + 4, UTC), timedelta(seconds=40)
+    every = jitter if is_last else timedelta(days=1)
+    offset = timedelta(seconds=first.timestamp() % every.total_seconds())
+    spec = sdk.ScheduleSpec(intervals=[sdk.ScheduleIntervalSpec(every, offset)], jitter=jitter, start_at=first)
+    spec.end_at = first + EVERY if is_last else None
     for name in DELAYED:
         action = sdk.ScheduleActionStartWorkflow("Job", id=name, task_queue="jobs", run_timeout=EVERY / 2)
         state = sdk.ScheduleState(limited_actions=limit > 0, remaining_actions=limit)
         await client.create_schedule(name, sdk.Schedule(action, spec, OVERLAP, state))
-    return first + every
+    return first + jitter
 
 
 async def export_and_assert_that_each_has_run_once(case, own, other, due):
@@ -149,9 +151,7 @@ async def export_and_assert_that_each_has_run_once(case, own, other, due):
         ids = sorted([run.id[0] async for run in target.list_workflows("WorkflowType = 'Job'")])
         return set(ids) == set(DELAYED) and "".join(ids)
 
-    commands = Commands(own, other, case.namespace, TRUST)
-    await (await commands.start("export finish")).communicate()  # It may name a time that is still delayed.
-    await commands.run("export finish")
+    await Commands(own, other, case.namespace, TRUST).run("export finish")
     await asyncio.sleep((due + EVERY - datetime.now(UTC)).total_seconds())
     target = await Client.connect(other.address, namespace=case.namespace)
     assert await eventually(have_run) == DELAYED
@@ -184,15 +184,66 @@ async def a_further_move_repeats_no_time_that_everstep_delays_more(case):
         assert (await last.get_schedule_handle(name).describe()).schedule.state.remaining_actions == 1
 
 
-async def an_export_names_a_time_that_only_temporals_cache_has(case):
-    client, every = await Client.connect(case.source.address, namespace=case.namespace), timedelta(days=1000)
+async def create_with_a_time_that_is_delayed_for_days(case, policy=OVERLAP):
+    case.client, every = await Client.connect(case.source.address, namespace=case.namespace), timedelta(days=1000)
     interval = sdk.ScheduleIntervalSpec(every, timedelta(seconds=int(time.time() + 3) % every.total_seconds()))
     action = sdk.ScheduleActionStartWorkflow("Job", id="job", task_queue="jobs")
-    await client.create_schedule("job", sdk.Schedule(action, sdk.ScheduleSpec(intervals=[interval], jitter=every / 25)))
+    spec = sdk.ScheduleSpec(intervals=[interval], jitter=every / 25)
+    case.schedule = await case.client.create_schedule("job", sdk.Schedule(action, spec, policy))
+
+
+async def an_export_starts_a_time_that_is_delayed_for_days(case):
+    await create_with_a_time_that_is_delayed_for_days(case)
     await asyncio.sleep(3)
-    commands = Commands(case.source, case.temporal, case.namespace)
-    assert "jitter delays a time" in await commands.run("export finish", code=1)
-    await commands.run("export finish")
+    await Commands(case.source, case.temporal, case.namespace).run("export finish")
+    case.client = await Client.connect(case.temporal.address, namespace=case.namespace)
+    assert len(await eventually(case.times)) == 1
+
+
+async def a_delayed_time_that_waits_is_backfilled_once(case):
+    await create_with_a_time_that_is_delayed_for_days(case, BUFFER_ALL)
+    await case.schedule.trigger()
+    for _ in range(2):
+        async with case.killed(FINISH, "PatchSchedule", b"Paused for a migration"):
+            pass
+        await case.commands.run(*UNDO, "--force")
+        assert (await case.schedule.describe()).raw_description.info.buffer_size == 1
+    await case.commands.run(*FINISH)
+    await case.commands.run("import verify")
+
+
+async def a_delayed_time_runs_once_after_undo(case, then):
+    """Neither server would start its workflow twice, but use up an action."""
+    due = await create_with_one_delayed_time(case, limit=2, is_last=False)
+    async with case.killed(FINISH, "PatchSchedule"):
+        pass
+    await case.commands.run(*UNDO, "--force")
+    client = await Client.connect((await then() or case.source).address, namespace=case.namespace)
+    await asyncio.sleep((due + EVERY - datetime.now(UTC)).total_seconds())
+    for name in DELAYED:
+        described = await client.get_schedule_handle(name).describe()
+        assert (described.info.num_actions, described.schedule.state.remaining_actions) == (1, 1)
+
+
+async def temporal_takes_no_time_again_that_undo_has_started_early(case):
+    await a_delayed_time_runs_once_after_undo(case, lambda: asyncio.sleep(0))
+
+
+async def nor_does_a_later_import(case):
+    async def finish():
+        await case.commands.run(*FINISH)
+        return case.target
+
+    await a_delayed_time_runs_once_after_undo(case, finish)
+
+
+async def an_update_after_undo_drops_no_delayed_time(case):
+    async def update():
+        client = await Client.connect(case.source.address, namespace=case.namespace)
+        for name in DELAYED:
+            await client.get_schedule_handle(name).update(lambda it: sdk.ScheduleUpdate(it.description.schedule))
+
+    await a_delayed_time_runs_once_after_undo(case, update)
 
 
 async def a_delayed_resumption_keeps_to_a_limit(case):
@@ -384,7 +435,7 @@ async def a_failure_between_the_requests_of_undo_pauses_the_schedule(case):
 
 
 async def waiting_times_get_their_share_of_a_limit(case):
-    await case.pause(policy=sdk.SchedulePolicy(overlap=sdk.ScheduleOverlapPolicy.BUFFER_ALL), limit=8, timeout=None)
+    await case.pause(policy=BUFFER_ALL, limit=8, timeout=None)
     await case.commands.run(*UNDO)
     for _ in range(8):
         await run_task(case.client, "jobs", COMPLETE)
@@ -409,7 +460,7 @@ async def verify_doubts_a_backfilled_time_that_starts_on_both_sides(case):
     async def has_started_another():
         return len(await case.times()) > 1
 
-    await case.pause(policy=sdk.SchedulePolicy(overlap=sdk.ScheduleOverlapPolicy.BUFFER_ALL), timeout=None)
+    await case.pause(policy=BUFFER_ALL, timeout=None)
     await case.commands.run(*UNDO, "--force")
     await case.commands.run(*FINISH)
     (running,) = (await case.schedule.describe()).info.running_actions
@@ -541,6 +592,10 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         a_long_pause_skips_no_time_with_jitter,
         a_move_back_repeats_no_time_that_everstep_delays_more,
         a_further_move_repeats_no_time_that_everstep_delays_more,
+        a_delayed_time_that_waits_is_backfilled_once,
+        temporal_takes_no_time_again_that_undo_has_started_early,
+        nor_does_a_later_import,
+        an_update_after_undo_drops_no_delayed_time,
         a_delayed_resumption_keeps_to_a_limit,
         a_request_that_comes_after_the_next_command_repeats_no_time,
         no_command_goes_on_while_a_request_may_arrive,
@@ -569,7 +624,7 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
     on_everstep = [
         a_delayed_resumption_on_everstep_skips_no_time,
         an_export_skips_no_time_with_jitter,
-        an_export_names_a_time_that_only_temporals_cache_has,
+        an_export_starts_a_time_that_is_delayed_for_days,
         an_export_repeats_no_time_that_temporal_delays_more,
         an_export_does_not_end_while_a_schedule_may_be_created,
         an_export_does_not_bring_back_a_schedule_that_has_run_at_the_target,

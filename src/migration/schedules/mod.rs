@@ -90,7 +90,8 @@ impl Schedule {
 
     /// Returns whether a user has changed the spec during a migration's pause, so that the times of the pause are unknown.
     fn has_new_spec(&self) -> bool {
-        let is_updated = self.pause.is_some_and(|pause| time_of(self.info().update_time) > pause.taken_until);
+        let is_updated =
+            self.pause.is_some_and(|pause| time_of(self.info().update_time) > pause.taken_until.min(pause.time));
         is_updated && self.paused_spec.is_some_and(|spec| spec != self.spec_digest())
     }
 
@@ -400,17 +401,25 @@ async fn own_actions(
     since: i64,
 ) -> Result<ScheduleInfo, Failed> {
     if schedule.jitter() > 0 {
-        let own = all_times(server, id, since.saturating_sub(schedule.jitter()).max(0), now() + LAG_MAX).await?;
+        // A resumption starts a delayed time before it is due.
+        let latest = (now() + LAG_MAX).saturating_add(schedule.jitter());
+        let own = all_times(server, id, since.saturating_sub(schedule.jitter()).max(0), latest).await?;
         info.recent_actions.retain(|it| time_of(it.schedule_time) <= since || own.contains(&time_of(it.schedule_time)));
     }
     Ok(info)
+}
+
+/// Returns until when the times are due that a schedule had dealt with at a migration's pause, if the server shows that.
+async fn reached_at(server: &Server, id: &str, schedule: &Schedule, pause: Pause) -> Result<Option<i64>, Failed> {
+    let Some(paused) = scheduler::paused_at(server, id, pause.time).await? else { return Ok(None) };
+    Ok(jitter::backfilled_early(server, id, schedule, paused).await?.or(Some(paused)))
 }
 
 /// Returns when a migration's pause has begun, if a user has since triggered or backfilled an action for a later time.
 async fn overtaken_since(server: &Server, id: &str, schedule: &Schedule) -> Result<Option<i64>, Failed> {
     let latest = schedule.last_started();
     let Some(pause) = schedule.pause.filter(|pause| latest > pause.time) else { return Ok(None) };
-    if let Some(paused) = scheduler::paused_at(server, id, pause.time).await? {
+    if let Some(paused) = reached_at(server, id, schedule, pause).await? {
         return Ok((latest > paused).then_some(paused));
     }
     // The pause may have come late, after further times of the schedule's own.

@@ -147,9 +147,11 @@ async fn make_up(
         }
         spans.retain(|_| left > 0);
     }
-    let refill = (schedule.pause.is_some() && schedule.jitter() > 0 && !server.is_everstep()).then_some(jitter::REFILL);
+    let needs_refill =
+        schedule.jitter() > 0 && !server.is_everstep() && (schedule.pause.is_some() || !spans.is_empty());
+    let refill = needs_refill.then_some(jitter::REFILL);
     let spans = spans.into_iter().map(|(after, end)| (after, end.min(until.unwrap_or(end))));
-    let spans = refill.into_iter().chain(spans).map(|(after, end)| (after + MILLISECOND, end));
+    let spans = refill.into_iter().chain(spans).chain(refill).map(|(after, end)| (after + MILLISECOND, end));
     let backfills = spans.filter(|(start, end)| start <= end).map(|(start, end)| BackfillRequest {
         start_time: Some(timestamp(start)),
         end_time: Some(timestamp(end)),

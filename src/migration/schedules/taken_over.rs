@@ -5,7 +5,7 @@
 use super::missed::{Doubts, BACKFILL};
 use super::note::Steps;
 use super::requests::Requests;
-use super::{change, scheduler, times, Schedule, LAG_MAX};
+use super::{change, jitter, scheduler, times, Schedule, LAG_MAX};
 use crate::rfc3339;
 use crate::server::Server;
 
@@ -43,6 +43,9 @@ pub async fn name(
             return Ok(noted);
         }
     }
+    // Temporal may also drop a time that jitter was delaying then.
+    let delayed = jitter::still_to_take(server, id, schedule, after, until).await?;
+    let until = delayed.unwrap_or(until);
     let is_counted = steps.counted_until.is_some();
     // An update may have replaced the spec that had those times.
     let has_new_spec = steps.pause.is_some()
