@@ -182,6 +182,7 @@ impl<'s> Watch<'s> {
             report.note(format!(
                 "the task queues of pending activities, such as {first:?}, now have a rate limit of 0 at {server}"
             ));
+            report.note(fence::UNCHECKED);
         }
     }
 
