@@ -106,7 +106,13 @@ pub(super) fn case(key: Key, p: &Probe) -> (&'static str, LocalBoxFuture<'_, boo
             with("1", async { fails(p.try_start(json!({"links": [link(), link()]})).await, "link") })
         }
         RunGapMin => with("1h", async {
-            p.command("continue_as_new_workflow_execution", &[json!({})]).await.expect("it continues");
+            let asked = json!({"backoffStartInterval": "7s"});
+            p.command("continue_as_new_workflow_execution", &[asked]).await.expect("it continues");
+            let described =
+                call!(p, describe_workflow_execution, {"execution": {"workflowId": "w"}}).expect("it exists");
+            let run_id = described.workflow_execution_info.unwrap_or_default().first_run_id;
+            let first = call!(p, get_workflow_execution_history, {"execution": {"workflowId": "w", "runId": run_id}});
+            assert!(format!("{first:?}").contains("backoff_start_interval: Some(Duration { seconds: 7,"), "{first:?}");
             p.history_has("first_workflow_task_backoff: Some(Duration { seconds: 35").await
         }),
         WorkflowTaskHeartbeat => with("1ms", async {
