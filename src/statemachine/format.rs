@@ -272,6 +272,8 @@ rules! {
     ImportsNominalTimes since V4;
     /// The event of a continue-as-new has the backoff that the workflow asked for, even if the next run waits longer, as on Temporal.
     ContinuedEventHasAskedBackoff since V4;
+    /// A retry and a cron run keep `run_gap_min`, like a continue-as-new and as on Temporal.
+    RunGapBeforeRetries since V4;
 }
 
 /// A format version. A release freezes its newest format, so the first new rule after a release needs a new format.

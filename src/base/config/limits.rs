@@ -67,7 +67,7 @@ setting::section! {
         links_per_request: usize as "setting::amount::limit" = 10;
         /// Maximum size of one link.
         link_bytes: usize as "setting::amount::limit" = 4000;
-        /// Shortest time between the starts of two runs of a workflow that continues as new.
+        /// Shortest time between the starts of two runs of a workflow that continues as new, is retried or has a cron schedule.
         run_gap_min: Duration as "setting::duration" = Duration::from_nanos(core().run_gap_min.unsigned_abs());
         /// Maximum time for which a worker may keep a workflow task alive with heartbeats.
         workflow_task_heartbeat: Duration as "setting::duration"

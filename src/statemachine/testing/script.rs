@@ -243,7 +243,7 @@ impl Script {
     pub(super) fn start_request(&self, words: &Words<'_>) -> StartWorkflowExecutionRequest {
         let timeout = |key| words.has(key).then(|| duration(seconds(words.get(key, ""))));
         let retry = words.has("attempts").then(|| RetryPolicy {
-            initial_interval: Some(duration(SECOND)),
+            initial_interval: Some(duration(seconds(words.get("interval", "1s")))),
             backoff_coefficient: 2.0,
             maximum_interval: Some(duration(100 * SECOND)),
             maximum_attempts: words.get("attempts", "").parse().expect("a number"),

@@ -36,9 +36,9 @@ pub fn decide(
     check_names_of_run(ctx, sent.task_queue.as_ref(), &sent.cron_schedule).map_err(bad)?;
     let mut sent = check(ctx, sent, scope)?;
     fill_in(ctx, run, &mut sent);
-    let asked = nanos_or_zero(sent.backoff_start_interval.as_ref());
-    let backoff = wait_before_next_run(ctx, run, asked);
-    let recorded = if ctx.has(Rule::ContinuedEventHasAskedBackoff) { asked } else { backoff };
+    let asked = sent.backoff_start_interval;
+    let backoff = wait_before_next_run(ctx, run, nanos_or_zero(asked.as_ref()));
+    let recorded = if ctx.has(Rule::ContinuedEventHasAskedBackoff) { asked } else { duration_if_set(backoff) };
     let new_run_id = ctx.new_id();
     let new = new_run(ctx, run, &sent, backoff)?;
     run.row.reset_points.clone_from(&new.started.prev_auto_reset_points);
@@ -50,7 +50,7 @@ pub fn decide(
         workflow_run_timeout: new.started.workflow_run_timeout,
         workflow_task_timeout: new.started.workflow_task_timeout,
         workflow_task_completed_event_id: scope.completed_event_id,
-        backoff_start_interval: duration_if_set(recorded),
+        backoff_start_interval: recorded,
         initiator: sent.initiator,
         failure: sent.failure,
         last_completion_result: sent.last_completion_result,
@@ -116,8 +116,8 @@ fn fill_in(ctx: &Context<'_, '_>, run: &Run, sent: &mut ContinueAsNewWorkflowExe
 }
 
 /// Returns the delay before the next run's first workflow task. The requested delay is extended if this run was shorter
-/// than `run_gap_min`, so that a chain cannot continue-as-new in a tight loop.
-fn wait_before_next_run(ctx: &Context<'_, '_>, run: &Run, asked: i64) -> i64 {
+/// than `run_gap_min`, so that a chain cannot run in a tight loop.
+pub(super) fn wait_before_next_run(ctx: &Context<'_, '_>, run: &Run, asked: i64) -> i64 {
     // A run begins at the end of its start delay, or earlier if the delay was cut short.
     let began =
         if ctx.has(Rule::RunGapFromExecutionTime) { run.row.execution_time.min(ctx.now) } else { run.row.start_time };

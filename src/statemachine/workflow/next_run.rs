@@ -7,14 +7,14 @@ use proto::temporal::api::failure::v1::{failure::FailureInfo, Failure, TimeoutFa
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::{HistoryEvent, WorkflowExecutionStartedEventAttributes};
 
-use super::continue_as_new::{inherited, metadata_of};
+use super::continue_as_new::{inherited, metadata_of, wait_before_next_run};
 use super::run::Extras;
 use super::start::NewRun;
 use super::{cron, Run};
 use crate::deployment::inherit;
 use crate::reject::Decided;
 use crate::time::duration;
-use crate::{retry_policy, tables, Context, Fault};
+use crate::{retry_policy, tables, Context, Fault, Rule};
 
 /// The next step after a run has failed or timed out.
 #[expect(clippy::large_enum_variant, reason = "few of these exist at a time")]
@@ -119,6 +119,8 @@ fn new_run(ctx: &mut Context<'_, '_>, run: &Run, carryover: Carryover) -> Decide
         WorkflowExecutionStartedEventAttributes { task_queue: first.task_queue.clone(), ..inherited(ctx, run)? };
     let failed = (carryover.initiator == Initiator::Retry).then_some(&first);
     inherit::next_attempt(ctx, &run.row, failed, &mut inheriting)?;
+    let asked = carryover.backoff;
+    let backoff = if ctx.has(Rule::RunGapBeforeRetries) { wait_before_next_run(ctx, run, asked) } else { asked };
     let started = WorkflowExecutionStartedEventAttributes {
         workflow_type: first.workflow_type,
         input: first.input,
@@ -131,7 +133,7 @@ fn new_run(ctx: &mut Context<'_, '_>, run: &Run, carryover: Carryover) -> Decide
         retry_policy: first.retry_policy,
         cron_schedule: first.cron_schedule,
         attempt: carryover.attempt,
-        first_workflow_task_backoff: Some(duration(carryover.backoff)),
+        first_workflow_task_backoff: Some(duration(backoff)),
         initiator: carryover.initiator as i32,
         continued_failure: carryover.failure,
         last_completion_result: carryover.result,
