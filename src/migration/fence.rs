@@ -2,17 +2,13 @@
 //!
 //! A worker that is busy or limits its own rate does not poll, so no watch can tell that it has stopped. The limit's reason
 //! holds the earlier limit, and the namespace's data names the queues, so nothing is lost if the command is killed.
-//!
-//! Temporal cannot compare and set a limit. So the limit is read again and again while a request to replace it is under way, and
-//! one that a user has set meanwhile takes the place of the earlier limit.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::time::Duration;
 
-use anyhow::{bail, ensure, Context};
+use anyhow::{ensure, Context};
 use everstep_base::client::MIGRATION_CLIENT;
-use futures::StreamExt;
+use futures::{StreamExt, TryStreamExt};
 use proto::temporal::api::enums::v1::TaskQueueType;
 use proto::temporal::api::taskqueue::v1::{RateLimit, RateLimitConfig};
 use proto::temporal::api::workflowservice::v1::update_task_queue_config_request::RateLimitUpdate;
@@ -32,13 +28,10 @@ const REASON_SEPARATOR: &str = "; earlier reason: ";
 const REASON_BYTES_MAX: usize = 1000;
 /// How long a queue's partitions may take to learn of a limit.
 const SPREADING_TIME: Duration = Duration::from_secs(1);
-/// How often a queue's limit is replaced while users change it too.
-const ATTEMPTS_MAX: usize = 5;
-const WATCH_INTERVAL: Duration = Duration::from_millis(10);
 
-pub const UNCHECKED: &str =
-    "not checked: Temporal cannot show a limit that a user has set in the instant before a migration has \
-     closed or reopened that task queue. If you have set one then, read it back";
+/// Temporal can neither compare and set a limit, nor show one that was replaced.
+pub const UNCHECKED: &str = "not checked: whether a user has set a limit of such a task queue while the request to close or \
+     reopen it was under way, which has replaced that limit. If you have changed one during the migration, read it back";
 
 /// Fails if it is known beforehand that these queues cannot be closed.
 pub fn require_possible(source: &Server, queues: &BTreeSet<String>) -> anyhow::Result<()> {
@@ -52,7 +45,10 @@ pub fn require_possible(source: &Server, queues: &BTreeSet<String>) -> anyhow::R
 pub async fn close(source: &Server, queues: &BTreeSet<String>) -> anyhow::Result<()> {
     require_possible(source, queues)?;
     RECORDS.put(source, serde_json::to_string(&(&recorded(source).await? | queues))?).await?;
-    let close = |queue| async move { replace(source, queue, limit(source, queue).await?, closed).await };
+    let close = |queue| async move {
+        let present = limit(source, queue).await?;
+        set_limit(source, queue, &present, closed(&unfenced(present.clone()))).await
+    };
     for_each(source, queues, close).await?;
     tokio::time::sleep(SPREADING_TIME).await;
     Ok(())
@@ -68,24 +64,22 @@ pub async fn reopen(source: &Server) -> anyhow::Result<()> {
     let reopen = |queue| async move {
         let present = limit(source, queue).await?;
         match earlier(&present) {
-            Some(_) => replace(source, queue, present, unfenced).await,
+            Some(earlier) => set_limit(source, queue, &present, earlier).await,
             None => Ok(()),
         }
     };
+    eprintln!("reopening the task queues of pending activities; {UNCHECKED}");
     for_each(source, &queues, reopen).await?;
-    eprintln!("reopened the task queues of pending activities; {UNCHECKED}");
     Ok(Records::clear(source, records.into_keys().collect()).await?)
 }
 
-/// Returns the queues that were to be closed, but give out activities.
-pub async fn lifted(source: &Server) -> anyhow::Result<Vec<String>> {
-    let mut lifted = Vec::new();
-    for queue in recorded(source).await? {
-        if limit(source, &queue).await?.rate_limit.is_none_or(|limit| limit.requests_per_second > 0.0) {
-            lifted.push(queue);
-        }
-    }
-    Ok(lifted)
+/// Returns those of the queues that give out activities.
+pub async fn lifted(source: &Server, queues: &BTreeSet<String>) -> Result<Vec<String>, Failed> {
+    let limits = futures::stream::iter(queues).map(|queue| async move {
+        let is_open = limit(source, queue).await?.rate_limit.is_none_or(|limit| limit.requests_per_second > 0.0);
+        Ok(is_open.then(|| queue.clone()))
+    });
+    limits.buffered(runs::CONCURRENCY).try_filter_map(|queue| std::future::ready(Ok(queue))).try_collect().await
 }
 
 /// Returns a rate limit as it was before any migration closed its queue.
@@ -94,13 +88,9 @@ pub fn unfenced(limit: RateLimitConfig) -> RateLimitUpdate {
         .unwrap_or(RateLimitUpdate { rate_limit: limit.rate_limit, reason: limit.metadata.unwrap_or_default().reason })
 }
 
-fn rate(limit: Option<RateLimit>) -> String {
-    limit.map_or("none".into(), |limit| limit.requests_per_second.to_string())
-}
-
-fn closed(present: RateLimitConfig) -> RateLimitUpdate {
-    let earlier = unfenced(present);
-    let reason = format!("{REASON_PREFIX}{}{REASON_SEPARATOR}{}", rate(earlier.rate_limit), earlier.reason);
+fn closed(earlier: &RateLimitUpdate) -> RateLimitUpdate {
+    let rate = earlier.rate_limit.map_or("none".into(), |limit| limit.requests_per_second.to_string());
+    let reason = format!("{REASON_PREFIX}{rate}{REASON_SEPARATOR}{}", earlier.reason);
     let reason = statemachine::text::truncate(&reason, REASON_BYTES_MAX).into();
     RateLimitUpdate { rate_limit: Some(RateLimit { requests_per_second: 0.0 }), reason }
 }
@@ -131,10 +121,10 @@ async fn for_each<'q, F>(
     change: impl Fn(&'q str) -> F,
 ) -> anyhow::Result<()>
 where
-    F: std::future::Future<Output = anyhow::Result<()>>,
+    F: std::future::Future<Output = Result<(), Failed>>,
 {
     let changes = futures::stream::iter(queues).map(|queue| change(queue)).buffer_unordered(runs::CONCURRENCY);
-    late::watch(source, async { changes.collect::<Vec<_>>().await.into_iter().collect() }).await
+    late::watch(source, async { Ok(changes.collect::<Vec<_>>().await.into_iter().collect::<Result<(), _>>()?) }).await
 }
 
 async fn limit(source: &Server, queue: &str) -> Result<RateLimitConfig, Failed> {
@@ -142,52 +132,15 @@ async fn limit(source: &Server, queue: &str) -> Result<RateLimitConfig, Failed> 
     Ok(config.and_then(|config| config.queue_rate_limit).unwrap_or_default())
 }
 
-/// Returns whether a user has set a limit since another was read.
-fn is_news(limit: &RateLimitConfig, read: &RateLimitConfig) -> bool {
-    limit != read && limit.metadata.as_ref().is_some_and(|set| set.update_identity != MIGRATION_CLIENT)
-}
-
-/// Replaces the limit that the caller has just read with a function of it, or of the last one that a user sets meanwhile.
-async fn replace(
-    source: &Server,
-    queue: &str,
-    mut read: RateLimitConfig,
-    new: fn(RateLimitConfig) -> RateLimitUpdate,
-) -> anyhow::Result<()> {
-    for _ in 0..ATTEMPTS_MAX {
-        let mut latest = read.clone();
-        let answer = tokio::select! {
-            answer = set_limit(source, queue, &read, new(read.clone())) => answer,
-            never = watch(source, queue, &mut latest) => match never {},
-        };
-        answer?;
-        if latest == read {
-            return Ok(());
-        }
-        read = latest;
-    }
-    bail!("a user keeps changing the limit of the task queue {queue:?}: stop that, and run the command again")
-}
-
-/// Keeps `latest` at the last limit that a user has set. Prints each at once, because the command may be killed before it restores it.
-async fn watch(source: &Server, queue: &str, latest: &mut RateLimitConfig) -> Infallible {
-    loop {
-        tokio::time::sleep(WATCH_INTERVAL).await;
-        if let Some(present) = limit(source, queue).await.ok().filter(|present| is_news(present, latest)) {
-            eprintln!("a user has just set the limit of the task queue {queue:?} to {}", rate(present.rate_limit));
-            *latest = present;
-        }
-    }
-}
-
 /// Replaces the limit that the caller has just read, unless a user has by the time of a later attempt.
 async fn set_limit(source: &Server, queue: &str, read: &RateLimitConfig, new: RateLimitUpdate) -> Result<(), Failed> {
-    let (name, read) = (queue.to_owned(), read.clone());
+    let (name, known) = (queue.to_owned(), [read.rate_limit, new.rate_limit]);
     let source = source.only_while(Condition::seen(source, move |source| {
-        let (name, read) = (name.clone(), read.clone());
+        let name = name.clone();
         async move {
+            let is_known = known.contains(&limit(&source, &name).await?.rate_limit);
             ensure!(
-                !is_news(&limit(&source, &name).await?, &read),
+                is_known,
                 "a user has changed the limit of the task queue {name:?} meanwhile: run the command again"
             );
             Ok(true)

@@ -176,6 +176,18 @@ impl<'s> Watch<'s> {
         Ok(self.closed.is_subset(&fence::recorded(self.server).await?))
     }
 
+    /// Fails if a user has reopened one of them.
+    pub async fn require_limits(&self) -> anyhow::Result<()> {
+        match fence::lifted(self.server, &self.closed).await?.first() {
+            Some(queue) => bail!(
+                "a user has changed the limit of the task queue {queue:?}, so {} may give out its activities: change no limit \
+                 until `finish` has ended, and run it again",
+                self.server
+            ),
+            None => Ok(()),
+        }
+    }
+
     pub fn note_closed(&self, report: &mut Report) {
         if let Some(first) = self.closed.first() {
             let server = self.server;

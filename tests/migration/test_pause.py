@@ -92,23 +92,15 @@ async def a_closed_queue_keeps_its_own_limit(source, commands):
     assert (await take_activity(source, "orders")).attempt == 1
 
 
-async def a_users_limit_outlasts_a_request_that_it_overtakes(source, commands):
-    async def overtake(rate, *step):
-        with Held(commands.other, "UpdateTaskQueueConfig") as relay:
-            process = await Commands(commands.own, relay, source.namespace).start(*step)
-            assert await asyncio.to_thread(relay.has_arrived.wait, PATIENCE)
-            await set_rate_limit(source, rate)
-            await process.stderr.readuntil(b"a user has just set the limit")
-            relay.is_released.set()
-            errors = (await process.communicate())[1]
-            assert process.returncode == 0, errors
-
+async def finish_stops_if_a_user_reopens_a_queue(source, commands):
     await let_activity_wait(source)
-    await overtake(7, "import finish")
-    target = await Client.connect(commands.own.address, namespace=source.namespace)
-    assert ((await rate_limit(source))[0], await rate_limit(target)) == (0, (7, "the bank"))
-    await overtake(8, "import undo", "--force", "--yes")
-    assert await rate_limit(source) == (8, "the bank")
+    with Held(commands.other, "UpdateTaskQueueConfig", "answer") as relay:
+        finish = await Commands(commands.own, relay, source.namespace).start("import finish")
+        assert await asyncio.to_thread(relay.has_arrived.wait, PATIENCE)
+        await set_rate_limit(source, 7)
+        relay.is_released.set()
+        assert b"a user has changed the limit" in (await finish.communicate())[1]
+    assert (finish.returncode, await rate_limit(source)) == (1, (7, "the bank"))
 
 
 async def no_undo_goes_on_while_a_request_may_close_a_queue(source, commands):
@@ -366,7 +358,7 @@ async def an_update_during_the_pause_loses_no_time(source, commands):
 def test_an_import_neither_doubles_nor_loses_activities_or_times(tmp_path):
     cases = [
         a_closed_queue_keeps_its_own_limit,
-        a_users_limit_outlasts_a_request_that_it_overtakes,
+        finish_stops_if_a_user_reopens_a_queue,
         no_undo_goes_on_while_a_request_may_close_a_queue,
         an_internal_error_is_no_answer,
         a_late_request_does_not_erase_which_queues_are_closed,

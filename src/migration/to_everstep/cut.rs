@@ -238,7 +238,10 @@ async fn prepare(
             None => None,
         };
         record(migration, report, marks).await?;
-        watch.iter().for_each(|watch| watch.note_closed(report));
+        if let Some(watch) = &watch {
+            watch.require_limits().await?;
+            watch.note_closed(report);
+        }
         let may_take_over = owner::may_take_over(migration, epoch).await?;
         ensure!(may_take_over, "the source was reopened or restored, or got another target meanwhile");
         require_no_hand_over(migration, epoch).await?;
