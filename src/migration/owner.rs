@@ -11,10 +11,12 @@ use proto::everstep::migration::v1::{op::Kind, Seal, Unseal};
 use proto::temporal::api::namespace::v1::UpdateNamespaceInfo;
 use proto::temporal::api::workflowservice::v1::UpdateNamespaceRequest;
 use statemachine::state::migration::Stage;
+use tokio::time::Instant;
 
-use super::condition::Condition;
+use super::condition::{Condition, EXPIRY};
+use super::schedules::Wait;
 use super::server::{Failed, Server};
-use super::turn::Turn;
+use super::turn::{self, Turn};
 use super::{fence, late, schedules, Migration};
 
 /// Prefix of the keys that migrations write into the data of Temporal's namespaces.
@@ -40,7 +42,7 @@ pub async fn successor(source: &Server) -> anyhow::Result<Option<i64>> {
 }
 
 /// Returns the source for changes that are right only while its successor is one of `expected`.
-fn while_successor<const N: usize>(source: &Server, expected: [Option<i64>; N]) -> Server {
+pub fn while_successor<const N: usize>(source: &Server, expected: [Option<i64>; N]) -> Server {
     source.only_while(Condition::new(
         source,
         move |source| async move { Ok(expected.contains(&successor(&source).await?)) },
@@ -163,7 +165,7 @@ pub async fn put_all_data(
 
 /// Lets a source serve again after a `finish` for the copy `own` that did not hand the namespace over. If the source has
 /// been handed over, this changes nothing, and returns the successor.
-pub async fn reopen(source: &Server, target: &Server, own: i64) -> anyhow::Result<Option<i64>> {
+pub async fn reopen(source: &Server, target: &Server, own: i64, wait: Wait) -> anyhow::Result<Option<i64>> {
     if has_begun_elsewhere(source, target, own).await? {
         return Ok(Some(own));
     }
@@ -174,7 +176,7 @@ pub async fn reopen(source: &Server, target: &Server, own: i64) -> anyhow::Resul
     }
     let successor = successor(source).await?;
     if successor.is_none() {
-        resume(source, false).await?;
+        resume(source, false, wait).await?;
     }
     Ok(successor)
 }
@@ -206,24 +208,30 @@ pub async fn reopen_by_force(source: &Server) -> anyhow::Result<()> {
             }
         }
     }
-    resume(source, may_open_later).await
+    resume(source, may_open_later, Wait::UntilDue).await
 }
 
 /// Takes back what `finish` has done to the source's task queues and schedules. If the target `may_open_later`, this also outlasts
 /// the request for that.
-async fn resume(source: &Server, may_open_later: bool) -> anyhow::Result<()> {
+async fn resume(source: &Server, may_open_later: bool, wait: Wait) -> anyhow::Result<()> {
     let open = while_successor(source, [None]);
     if !source.is_everstep() && !all_data(source).await?.keys().any(|key| key.starts_with(KEY_PREFIX)) {
         // No `finish` has written to this namespace's data, or may.
-        return schedules::resume_all(&open, schedules::ids(source).await?).await?.require_clear();
+        let ids = schedules::ids(source).await?;
+        if source.trusts_deadlines && !ids.is_empty() {
+            turn::await_expiry(source, Instant::now() + EXPIRY).await;
+        }
+        // Nothing would tell a waiting command of a later `finish`.
+        return schedules::resume_all(&open, ids, Wait::Briefly).await?.require_clear();
     }
     let (turn, ids) = (Turn::take(&open).await?, schedules::ids(source).await);
     if may_open_later || !ids.as_ref().is_ok_and(Vec::is_empty) || !fence::recorded(source).await?.is_empty() {
         turn.begin().await;
     }
     let reopened = fence::reopen(&turn.server).await;
-    let outcome = schedules::resume_all(&turn.server, ids?).await?;
+    let wait = if reopened.is_ok() && turn.is_recorded() { wait } else { Wait::Briefly };
+    let outcome = schedules::resume_all(&turn.server, ids?, wait).await?;
     reopened?;
-    turn.end().await;
+    turn.end_after(&outcome).await;
     outcome.require_clear()
 }

@@ -8,6 +8,7 @@ use tokio::time::{sleep_until, Instant};
 
 use crate::condition::{Condition, EXPIRY};
 use crate::owner;
+use crate::schedules::Resumed;
 use crate::server::Server;
 
 pub const KEY: &str = "everstep-command";
@@ -39,11 +40,15 @@ impl Turn {
         if has_not_ended {
             server.note_interruption();
         }
-        let follows_interruption = server.unanswered() > 0 || is_sealed || has_not_ended;
+        let mut follows_interruption = server.unanswered() > 0 || is_sealed || has_not_ended;
         let expected = match is_sealed {
             true => earlier,
             false => match owner::put_data(server, KEY, OWN.clone()).await {
-                Err(failed) if failed.is_not_offered() => earlier,
+                Err(failed) if failed.is_not_offered() => {
+                    // Only the operator's word tells of an interruption here.
+                    follows_interruption |= server.trusts_deadlines;
+                    earlier
+                }
                 put => put.map(|()| Some(OWN.clone()))?,
             },
         };
@@ -71,9 +76,12 @@ impl Turn {
     /// Like [`Self::begin`], for a caller that need not mind a command of the same moment.
     pub async fn await_interrupted(&self) {
         if self.follows_interruption && Instant::now() < self.begins {
-            eprintln!("waiting until the requests of an earlier command to {} have expired", self.server);
-            sleep_until(self.begins).await;
+            await_expiry(&self.server, self.begins).await;
         }
+    }
+
+    pub fn is_recorded(&self) -> bool {
+        self.expected.as_ref() == Some(&OWN)
     }
 
     pub async fn lasts(&self) -> anyhow::Result<bool> {
@@ -83,8 +91,20 @@ impl Turn {
     /// Spares the next command its wait, if that is safe and possible.
     pub async fn end(&self) {
         let is_settled = !self.follows_interruption || Instant::now() >= self.begins;
-        if is_settled && self.server.unanswered() == 0 && self.expected.as_ref() == Some(&OWN) {
+        if is_settled && self.server.unanswered() == 0 && self.is_recorded() {
             owner::put_data(&self.server, ENDED_KEY, OWN.clone()).await.ok();
         }
     }
+
+    /// A command that leaves a schedule paused counts as interrupted.
+    pub async fn end_after(&self, resumed: &Resumed) {
+        if resumed.delayed.is_empty() {
+            self.end().await;
+        }
+    }
+}
+
+pub async fn await_expiry(server: &Server, at: Instant) {
+    eprintln!("waiting until the requests of an earlier command to {server} have expired");
+    sleep_until(at).await;
 }

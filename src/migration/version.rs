@@ -15,8 +15,6 @@ impl Version {
     pub const BUFFER_SIZE: (u32, u32) = (1, 23);
     /// Schedules no longer follow workflows that may overlap.
     pub const UNFOLLOWED_OVERLAPS: (u32, u32) = (1, 23);
-    /// A scheduler's history has its cache of times as a protobuf message.
-    pub const READABLE_TIME_CACHE: (u32, u32) = (1, 23);
     pub const ONLY_ADVANCED_VISIBILITY: (u32, u32) = (1, 24);
     /// Descriptions of runs have the request id of their start.
     const START_REQUEST_IDS: (u32, u32) = (1, 28);

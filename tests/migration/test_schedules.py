@@ -146,15 +146,24 @@ async def create_with_one_delayed_time(case, limit=0, is_last=True):
     return first + jitter
 
 
-async def export_and_assert_that_each_has_run_once(case, own, other, due):
+async def export(commands):
+    await (await commands.start("export finish")).communicate()  # It may leave schedules paused.
+    await commands.run("export finish")
+
+
+async def assert_that_each_has_run_once(case, server, due):
     async def have_run():
         ids = sorted([run.id[0] async for run in target.list_workflows("WorkflowType = 'Job'")])
         return set(ids) == set(DELAYED) and "".join(ids)
 
-    await Commands(own, other, case.namespace, TRUST).run("export finish")
     await asyncio.sleep((due + EVERY - datetime.now(UTC)).total_seconds())
-    target = await Client.connect(other.address, namespace=case.namespace)
+    target = await Client.connect(server.address, namespace=case.namespace)
     assert await eventually(have_run) == DELAYED
+
+
+async def export_and_assert_that_each_has_run_once(case, own, other, due):
+    await export(Commands(own, other, case.namespace, TRUST))
+    await assert_that_each_has_run_once(case, other, due)
 
 
 async def an_export_repeats_no_time_that_temporal_delays_more(case):
@@ -184,66 +193,82 @@ async def a_further_move_repeats_no_time_that_everstep_delays_more(case):
         assert (await last.get_schedule_handle(name).describe()).schedule.state.remaining_actions == 1
 
 
-async def create_with_a_time_that_is_delayed_for_days(case, policy=OVERLAP):
+async def create_with_a_time_that_is_delayed_for_days(case):
     case.client, every = await Client.connect(case.source.address, namespace=case.namespace), timedelta(days=1000)
     interval = sdk.ScheduleIntervalSpec(every, timedelta(seconds=int(time.time() + 3) % every.total_seconds()))
     action = sdk.ScheduleActionStartWorkflow("Job", id="job", task_queue="jobs")
-    spec = sdk.ScheduleSpec(intervals=[interval], jitter=every / 25)
-    case.schedule = await case.client.create_schedule("job", sdk.Schedule(action, spec, policy))
+    spec = sdk.ScheduleSpec(intervals=[interval], jitter=every)
+    case.schedule = await case.client.create_schedule("job", sdk.Schedule(action, spec))
 
 
-async def an_export_starts_a_time_that_is_delayed_for_days(case):
+async def interrupt_wait(commands, *step):
+    process = await commands.start(*step)
+    await process.stderr.readuntil(b"Workers need not wait")
+    process.kill()
+    await process.communicate()
+
+
+async def an_export_hands_over_before_it_waits_for_a_delayed_time(case):
     await create_with_a_time_that_is_delayed_for_days(case)
     await asyncio.sleep(3)
-    await Commands(case.source, case.temporal, case.namespace).run("export finish")
-    case.client = await Client.connect(case.temporal.address, namespace=case.namespace)
-    assert len(await eventually(case.times)) == 1
+    commands = Commands(case.source, case.temporal, case.namespace)
+    report = await commands.run("export finish", code=1)
+    assert "serves the namespace" in report["result"] and "jitter delays" in report["problems"][0]["reason"]
+    await interrupt_wait(commands, "export finish")
+    assert "left it paused" in str(await commands.run("export verify", code=1))
+    await (await Client.connect(case.temporal.address, namespace=case.namespace)).get_schedule_handle("job").unpause()
+    assert "skips the times from" in await commands.run("export finish", code=1)
+    await commands.run("export finish")
 
 
-async def a_delayed_time_that_waits_is_backfilled_once(case):
-    await create_with_a_time_that_is_delayed_for_days(case, BUFFER_ALL)
-    await case.schedule.trigger()
-    for _ in range(2):
-        async with case.killed(FINISH, "PatchSchedule", b"Paused for a migration"):
-            pass
-        await case.commands.run(*UNDO, "--force")
-        assert (await case.schedule.describe()).raw_description.info.buffer_size == 1
-    await case.commands.run(*FINISH)
-    await case.commands.run("import verify")
+async def a_finish_that_is_given_up_does_not_wait_for_a_delayed_time(case):
+    await create_with_a_time_that_is_delayed_for_days(case)
+    async with case.stalled(FINISH, "PatchSchedule") as (relay, finish):
+        await case.client.start_workflow("Late", id="late", task_queue="late")
+        relay.is_released.set()
+        assert b"cannot be resumed before" in (await finish.communicate())[1]
+    careful = Commands(case.target, case.source, case.namespace)
+    await interrupt_wait(careful, *UNDO, "--force")
+    await careful.run(*FINISH)
 
 
-async def a_delayed_time_runs_once_after_undo(case, then):
-    """Neither server would start its workflow twice, but use up an action."""
-    due = await create_with_one_delayed_time(case, limit=2, is_last=False)
-    async with case.killed(FINISH, "PatchSchedule"):
-        pass
-    await case.commands.run(*UNDO, "--force")
-    client = await Client.connect((await then() or case.source).address, namespace=case.namespace)
-    await asyncio.sleep((due + EVERY - datetime.now(UTC)).total_seconds())
+async def update_all(server, namespace):
+    client = await Client.connect(server.address, namespace=namespace)
     for name in DELAYED:
-        described = await client.get_schedule_handle(name).describe()
-        assert (described.info.num_actions, described.schedule.state.remaining_actions) == (1, 1)
+        await client.get_schedule_handle(name).update(lambda it: sdk.ScheduleUpdate(it.description.schedule))
 
 
-async def temporal_takes_no_time_again_that_undo_has_started_early(case):
-    await a_delayed_time_runs_once_after_undo(case, lambda: asyncio.sleep(0))
+async def updates_around_a_move_drop_no_delayed_time(case):
+    """Temporal would not start a workflow twice, but use up an action."""
+    due = await create_with_one_delayed_time(case, limit=2, is_last=False)
+    await asyncio.sleep(4)
+    await update_all(case.source, case.namespace)
+    if case.source is case.temporal:
+        async with case.killed(FINISH, "PatchSchedule"):
+            pass
+        await case.commands.run(*UNDO)
+    else:
+        await export(Commands(case.source, case.temporal, case.namespace))
+    await update_all(case.temporal, case.namespace)
+    await assert_that_each_has_run_once(case, case.temporal, due)
+    client = await Client.connect(case.temporal.address, namespace=case.namespace)
+    for name in DELAYED:
+        assert (await client.get_schedule_handle(name).describe()).schedule.state.remaining_actions == 1
 
 
-async def nor_does_a_later_import(case):
-    async def finish():
-        await case.commands.run(*FINISH)
-        return case.target
-
-    await a_delayed_time_runs_once_after_undo(case, finish)
+async def updates_around_an_export_drop_no_delayed_time(case):
+    await updates_around_a_move_drop_no_delayed_time(case)
 
 
-async def an_update_after_undo_drops_no_delayed_time(case):
-    async def update():
-        client = await Client.connect(case.source.address, namespace=case.namespace)
-        for name in DELAYED:
-            await client.get_schedule_handle(name).update(lambda it: sdk.ScheduleUpdate(it.description.schedule))
-
-    await a_delayed_time_runs_once_after_undo(case, update)
+async def an_import_takes_over_what_an_export_has_left_paused(case):
+    due = await create_with_one_delayed_time(case, limit=2, is_last=False)
+    await asyncio.sleep(12)
+    await (await Commands(case.source, case.temporal, case.namespace).start("export finish")).communicate()
+    await Commands(case.target, case.temporal, case.namespace).run(*FINISH)
+    await assert_that_each_has_run_once(case, case.target, due)
+    client = await Client.connect(case.target.address, namespace=case.namespace)
+    for name in DELAYED:
+        assert (await client.get_schedule_handle(name).describe()).schedule.state.remaining_actions == 1
 
 
 async def a_delayed_resumption_keeps_to_a_limit(case):
@@ -297,6 +322,17 @@ async def nor_does_one_that_may_not_write_the_namespaces_data(case):
             assert TRUST in await careful.run(*UNDO, "--force", code=1)
         assert TRUST in await careful.run(*FINISH, code=1)
         await Commands(case.target, case.source, case.namespace, TRUST).run(*UNDO)
+    await case.assert_each_time_has_run_once()
+
+
+async def an_undo_that_may_not_write_awaits_a_pause_within_its_deadline(case):
+    await case.create()
+    with WithoutData(case.source) as case.source:
+        async with case.killed(FINISH, "PatchSchedule"):
+            undo = await Commands(case.target, case.source, case.namespace, TRUST).start(*UNDO)
+            await undo.stderr.readuntil(b"have expired")
+        await undo.communicate()
+    assert undo.returncode == 0
     await case.assert_each_time_has_run_once()
 
 
@@ -592,10 +628,9 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         a_long_pause_skips_no_time_with_jitter,
         a_move_back_repeats_no_time_that_everstep_delays_more,
         a_further_move_repeats_no_time_that_everstep_delays_more,
-        a_delayed_time_that_waits_is_backfilled_once,
-        temporal_takes_no_time_again_that_undo_has_started_early,
-        nor_does_a_later_import,
-        an_update_after_undo_drops_no_delayed_time,
+        a_finish_that_is_given_up_does_not_wait_for_a_delayed_time,
+        updates_around_a_move_drop_no_delayed_time,
+        an_undo_that_may_not_write_awaits_a_pause_within_its_deadline,
         a_delayed_resumption_keeps_to_a_limit,
         a_request_that_comes_after_the_next_command_repeats_no_time,
         no_command_goes_on_while_a_request_may_arrive,
@@ -624,7 +659,9 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
     on_everstep = [
         a_delayed_resumption_on_everstep_skips_no_time,
         an_export_skips_no_time_with_jitter,
-        an_export_starts_a_time_that_is_delayed_for_days,
+        an_export_hands_over_before_it_waits_for_a_delayed_time,
+        updates_around_an_export_drop_no_delayed_time,
+        an_import_takes_over_what_an_export_has_left_paused,
         an_export_repeats_no_time_that_temporal_delays_more,
         an_export_does_not_end_while_a_schedule_may_be_created,
         an_export_does_not_bring_back_a_schedule_that_has_run_at_the_target,

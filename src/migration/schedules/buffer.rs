@@ -8,7 +8,7 @@ use statemachine::schedule::import::continues_after;
 use statemachine::time::{MILLISECOND, SECOND};
 use tokio::time::sleep;
 
-use super::{all_times, describe, jitter, overtaken_since, reached_at, scheduler, times, Schedule, Span, LAG_MAX};
+use super::{all_times, describe, overtaken_since, scheduler, times, Schedule, Span, LAG_MAX};
 use crate::report::Problem;
 use crate::server::Failed;
 use crate::{now, time_of, Server};
@@ -120,10 +120,7 @@ async fn difference(server: &Server, id: &str, schedule: &Schedule) -> Result<Op
         return Ok(None);
     }
     let until = schedule.pause.map_or(schedule.read_at, |pause| pause.time);
-    let handled = match schedule.pause {
-        Some(pause) => reached_at(server, id, schedule, pause).await?,
-        None => jitter::backfilled_early(server, id, schedule, now()).await?.or_else(|| Some(now())),
-    };
+    let handled = if schedule.pause.is_some() { scheduler::paused_at(server, id, until).await? } else { Some(now()) };
     let after = continues_after(&ScheduleInfo { buffer_size: 1, ..info.clone() }, schedule.taken_until());
     let found = times(server, id, after, handled.unwrap_or(until + LAG_MAX)).await?;
     // Of the times that wait for a workflow to be stopped, only the last one starts.
@@ -156,6 +153,5 @@ pub async fn has_late_actions(server: &Server, id: &str, schedule: &Schedule, cu
         return Ok(false);
     }
     let until = scheduler::paused_at(server, id, paused).await?.unwrap_or(paused + LAG_MAX);
-    let until = jitter::backfilled_early(server, id, schedule, until).await?.unwrap_or(until);
     Ok(info.buffer_size > times(server, id, continues_after(&info, paused), until).await?.len() as i64)
 }

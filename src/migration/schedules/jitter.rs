@@ -1,9 +1,8 @@
 //! The time of a schedule on Temporal that jitter is delaying when its pause ends.
 //!
-//! Temporal takes that time only if it is among the few next times that its scheduler has cached, and an update or a new run of the
-//! scheduler empties that cache. So the patch that ends the pause removes the time from the cache, and the next patch backfills it,
-//! which starts it early. Where the cache may keep the time, the pause goes on until it is due. If a time is delayed at the end of
-//! the pause all the same, only the schedule's actions show what became of it.
+//! Temporal takes that time only if it is among the few next times that its scheduler has cached. An update drops it from that cache.
+//! A backfill can bring it back even after it has started, and it then pushes the next time aside. So the pause goes on until the
+//! time is due. If the next one is delayed by the time that the pause ends, only the schedule's actions show what became of it.
 
 use std::time::Duration;
 
@@ -11,20 +10,17 @@ use proto::temporal::api::common::v1::WorkflowExecution;
 use statemachine::time::{nanos_of_timestamp, HOUR, MILLISECOND, SECOND};
 use tokio::time::sleep;
 
-use super::scheduler::{self, Resumption};
-use super::{before_delayed, describe, times, Schedule, Span, LAG_MAX};
+use super::{all_times, before_delayed, describe, times, Schedule, Span, LAG_MAX};
 use crate::server::{Failed, Server};
-use crate::version::Version;
 use crate::{now, rfc3339, runs};
 
 /// A span without any time, in the year 2198. Temporal fills the cache anew for a span before the cached ones, so after this one's
-/// backfill, it goes on by nominal times. From the cache, it would go on by due times, which differ from Everstep's.
+/// backfill, the next begins by nominal times. From the cache, it would begin by due times, which differ from Everstep's.
 pub const REFILL: Span = (2_000_000 * HOUR + SECOND / 2, 2_000_000 * HOUR + SECOND / 2 + MILLISECOND);
-/// A cache that holds a schedule's last time is not filled anew for a later span.
-const CACHED_TIMES: usize = 14;
-/// A scheduler interrupts its backfills after so many times, and while so many actions wait.
-const BACKFILLED_AT_ONCE: usize = 10;
-const WAITING_MAX: usize = 500;
+/// Longest wait for a delayed time while workers may be waiting for the command.
+pub const BRIEF: i64 = 10 * SECOND;
+/// How long it may take from the end of that wait until Temporal has ended the pause.
+const LATENCY_MAX: i64 = 2 * SECOND;
 /// Longest wait for a schedule's next time, and how often the schedule is asked meanwhile.
 const WAIT_MAX: i64 = 60 * SECOND;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -37,6 +33,14 @@ pub enum Fate {
     Unknown(i64),
 }
 
+/// The error for a schedule that a later attempt must resume.
+#[derive(Debug, thiserror::Error)]
+#[error("the schedule {id:?} cannot be resumed before {}, because jitter delays a time until then", rfc3339(*due))]
+pub struct Delayed {
+    pub id: String,
+    pub due: i64,
+}
+
 /// Returns when the time is due that jitter delays at `time`, if there is one.
 pub async fn delayed_at(server: &Server, id: &str, schedule: &Schedule, time: i64) -> Result<Option<i64>, Failed> {
     if schedule.jitter() <= 0 {
@@ -47,87 +51,47 @@ pub async fn delayed_at(server: &Server, id: &str, schedule: &Schedule, time: i6
     Ok(all.into_iter().find(|due| *due > time && !later.contains(due)))
 }
 
-/// Returns when the time is due that jitter delays on a running schedule, if a migration has dealt with it already. Everstep does not
-/// list a time as future that the source of an import has taken.
+/// Returns when the time is due that jitter delays on Everstep, if the source of an import has taken it already. Everstep then does
+/// not list it as a future time.
 pub async fn taken_early(server: &Server, id: &str, schedule: &Schedule) -> Result<Option<i64>, Failed> {
     if !server.is_everstep() {
-        return backfilled_early(server, id, schedule, schedule.worked_until()).await;
+        return Ok(None);
     }
     let next = schedule.info().future_action_times.first().map_or(i64::MAX, nanos_of_timestamp);
     let delayed = delayed_at(server, id, schedule, schedule.worked_until()).await?;
     Ok(delayed.filter(|due| *due < next && schedule.actions_left() > 0))
 }
 
-/// Returns when the time is due that jitter delays at `time` on Temporal, if an earlier resumption has backfilled it.
-pub async fn backfilled_early(
-    server: &Server,
-    id: &str,
-    schedule: &Schedule,
-    time: i64,
-) -> Result<Option<i64>, Failed> {
-    if server.is_everstep() {
-        return Ok(None);
-    }
-    let Some(due) = delayed_at(server, id, schedule, time).await? else { return Ok(None) };
-    let is_backfilled = schedule.has_started(due)
-        || scheduler::backfilled_by_migration(server, id, due - schedule.jitter()).await?.iter().any(|it| it.1 == due);
-    Ok(is_backfilled.then_some(due))
-}
-
-/// Returns whether Temporal handles a backfill of this span, and a [`REFILL`] that empties the cache after it, in one step.
-async fn leaves_no_cache(server: &Server, id: &str, schedule: &Schedule, (after, until): Span) -> Result<bool, Failed> {
-    let all = times(server, id, after, REFILL.0).await?;
-    let count = all.iter().filter(|due| **due <= until).count();
-    Ok(count < BACKFILLED_AT_ONCE
-        && count + (schedule.info().buffer_size as usize) < WAITING_MAX
-        && all.len() > count + CACHED_TIMES
-        && !server.version.is_before(Version::READABLE_TIME_CACHE))
-}
-
-/// Lets a pause go on until jitter delays no time, if the cache might keep that time. Returns whether it has waited.
-pub async fn await_gap(server: &Server, id: &str, schedule: &Schedule) -> Result<bool, Failed> {
+/// Lets a pause go on until jitter delays no time, or fails with [`Delayed`] if that is not soon. Returns whether it has waited.
+pub async fn await_gap(server: &Server, id: &str, schedule: &Schedule) -> anyhow::Result<bool> {
     let Some(pause) = schedule.pause.filter(|_| !schedule.state().paused) else { return Ok(false) };
-    let Some(due) = still_to_take(server, id, schedule, pause.taken_until, now()).await? else { return Ok(false) };
-    if leaves_no_cache(server, id, schedule, (pause.taken_until, due)).await? {
+    let upcoming = async || {
+        let soon = delayed_at(server, id, schedule, now() + LATENCY_MAX).await?;
+        Ok::<_, Failed>(soon.max(delayed_at(server, id, schedule, now()).await?))
+    };
+    let require_soon = |due: i64| (due - now() <= BRIEF).then_some(()).ok_or_else(|| Delayed { id: id.into(), due });
+    let Some(due) = upcoming().await? else { return Ok(false) };
+    let has_actions = schedule.remaining_actions() > 0 || schedule.counted_until.is_some();
+    if !has_actions || times(server, id, pause.taken_until, REFILL.0).await?.is_empty() {
         return Ok(false);
     }
-    if due - now() > WAIT_MAX {
-        eprintln!("waiting until {}, when the next time of the schedule {id:?} is due", rfc3339(due));
-    }
-    sleep(Duration::from_nanos((due - now()).max(0).unsigned_abs())).await;
+    require_soon(due)?;
+    sleep_until(due).await;
+    upcoming().await?.map(require_soon).transpose()?;
     Ok(true)
 }
 
-/// Like [`delayed_at`], but only for a time whose nominal time follows `after`, and that the schedule's limit allows.
-pub async fn still_to_take(
-    server: &Server,
-    id: &str,
-    schedule: &Schedule,
-    after: i64,
-    time: i64,
-) -> Result<Option<i64>, Failed> {
-    let Some(due) = delayed_at(server, id, schedule, time).await?.filter(|_| schedule.actions_left() > 0) else {
-        return Ok(None);
-    };
-    let from = before_delayed(server, id, schedule, time).await?.max(after);
-    Ok(times(server, id, from, due).await?.contains(&due).then_some(due))
+pub async fn sleep_until(time: i64) {
+    sleep(Duration::from_nanos((time - now()).max(0).unsigned_abs())).await;
 }
 
-/// Finds out what became of the time that jitter has delayed at a resumption, whose backfills have reached until `after`.
-pub async fn fate(
-    server: &Server,
-    id: &str,
-    schedule: &Schedule,
-    after: i64,
-    resumption: &Resumption,
-) -> Result<Fate, Failed> {
-    let Some(due) = still_to_take(server, id, schedule, after, resumption.time).await? else { return Ok(Fate::Taken) };
-    // A user's backfill could bring the time back into the cache.
-    if resumption.cached_from == Some(REFILL.0)
-        && leaves_no_cache(server, id, schedule, (after, due)).await?
-        && scheduler::backfilled_by_users(server, id, resumption.time - LAG_MAX).await?.is_empty()
-    {
-        return Ok(Fate::Skipped(due));
+/// Finds out what became of the time that jitter has delayed when a pause `ended`, if its nominal time follows `after`.
+pub async fn fate(server: &Server, id: &str, schedule: &Schedule, after: i64, ended: i64) -> Result<Fate, Failed> {
+    let Some(due) = delayed_at(server, id, schedule, ended).await?.filter(|_| schedule.actions_left() > 0) else {
+        return Ok(Fate::Taken);
+    };
+    if !all_times(server, id, after, due).await?.contains(&due) {
+        return Ok(Fate::Taken);
     }
     // Temporal may take it late, together with the next one.
     let until = now() + WAIT_MAX;
@@ -143,7 +107,7 @@ pub async fn fate(
         if is_overtaken && would_show {
             return Ok(Fate::Skipped(due));
         }
-        if next.is_none() && (due > until || latest.read_at > due + LAG_MAX) || now() > until {
+        if next.is_none() && (due > until || latest.read_at > due + LATENCY_MAX) || now() > until {
             return Ok(Fate::Unknown(due));
         }
         sleep(POLL_INTERVAL).await;

@@ -6,7 +6,7 @@ use proto::temporal::api::schedule::v1::ScheduleInfo;
 
 use super::jitter::{self, Fate};
 use super::requests::Requests;
-use super::{before_delayed, buffer, overtaken_since, reached_at, scheduler, times, Pause, Schedule, Span, LAG_MAX};
+use super::{before_delayed, buffer, overtaken_since, scheduler, times, Pause, Schedule, Span, LAG_MAX};
 use crate::server::{Failed, Server};
 use crate::{now, rfc3339, time_of};
 
@@ -34,7 +34,7 @@ impl Doubts {
 #[error("see to what is said above about the schedule {0:?}: no later command repeats that")]
 pub struct Doubted(String);
 
-/// Returns the times of the pause that are due by now, or an empty span if a user's request makes them doubtful.
+/// Returns the times of the pause until now, or an empty span if a user's request makes them doubtful.
 pub async fn in_pause(
     server: &Server,
     id: &str,
@@ -45,7 +45,7 @@ pub async fn in_pause(
     let (overtaken, all) = (overtaken_since(server, id, schedule).await?, schedule.info());
     let mut taken_until = pause.taken_until;
     if all.buffer_size > 0 || schedule.hides_buffer(server) {
-        let paused = reached_at(server, id, schedule, pause).await?.unwrap_or(pause.time);
+        let paused = scheduler::paused_at(server, id, pause.time).await?.unwrap_or(pause.time);
         taken_until = before_delayed(server, id, schedule, paused).await?;
         if buffer::may_have_dropped(server, id, schedule, paused).await? {
             doubts.add(format!(
@@ -54,8 +54,7 @@ pub async fn in_pause(
             ));
         }
     }
-    // The pause may be older than a schedule that an export has created.
-    let mut info = ScheduleInfo { buffer_size: 0, create_time: None, ..schedule.info_as_paused() };
+    let mut info = ScheduleInfo { buffer_size: 0, ..schedule.info_as_paused() };
     info.recent_actions.retain(|action| overtaken.is_none_or(|paused| time_of(action.schedule_time) <= paused));
     let are_pushed_out =
         overtaken.is_some() && info.recent_actions.is_empty() && all.action_count > all.recent_actions.len() as i64;
@@ -69,7 +68,6 @@ pub async fn in_pause(
         "triggered it often"
     } else {
         let passed_over = buffer::passed_over(schedule).map(|(from, until)| (from, until.min(after)));
-        let until = before_delayed(server, id, schedule, until).await?;
         return Ok(Vec::from_iter(passed_over.into_iter().chain([(after, until.max(after))])));
     };
     let since = rfc3339(after);
@@ -86,35 +84,33 @@ pub async fn since(
     after: i64,
     doubts: &mut Doubts,
 ) -> Result<Option<(Span, usize)>, Failed> {
+    let from = before_delayed(server, id, schedule, after).await?;
     let latest = now().saturating_add(schedule.jitter()).saturating_add(LAG_MAX);
-    let Some(&first) = times(server, id, after, latest).await?.first() else { return Ok(None) };
+    let Some(&first) = times(server, id, from, latest).await?.first() else { return Ok(None) };
     let unknown = |times| format!("{server} does not show whether the schedule {id:?} skips {times}: {BACKFILL}");
-    // Jitter can put `after` into the future.
-    let Some(resumption) = scheduler::resumption(server, id, after.saturating_sub(schedule.jitter())).await? else {
-        let delayed = jitter::delayed_at(server, id, schedule, schedule.read_at).await?;
-        let is_reached = first <= delayed.unwrap_or(schedule.read_at);
-        if is_reached && !schedule.has_started(first) && schedule.actions_left() > 0 {
+    let Some((ended, backfilled)) = scheduler::resumption(server, id, after).await? else {
+        if !schedule.has_started(first) && first <= schedule.read_at && schedule.actions_left() > 0 {
             doubts.add(unknown(format!("its times from {} on", rfc3339(first))));
         }
         return Ok(None);
     };
-    if let Some(until) = schedule.counted_until {
-        return Ok((first <= until).then_some(((after, until), usize::MAX)));
-    }
-    let until = match jitter::fate(server, id, schedule, after, &resumption).await? {
-        Fate::Taken => resumption.time,
+    let began = backfilled.iter().find(|span| **span != jitter::REFILL).map_or(from, |(after, _)| *after);
+    // The source of an export may have taken a time that Temporal's jitter was still delaying.
+    let from = from.max(began);
+    let Some(&first) = times(server, id, from, latest).await?.first() else { return Ok(None) };
+    let until = match jitter::fate(server, id, schedule, from, ended).await? {
+        Fate::Taken => ended,
         Fate::Skipped(due) => due,
         Fate::Unknown(due) => {
             doubts.add(unknown(format!("its time {}", rfc3339(due))));
-            resumption.time
+            ended
         }
     };
-    let mut left = usize::MAX;
-    if schedule.state().limited_actions {
-        let began = resumption.backfilled.iter().find(|span| **span != jitter::REFILL).map_or(after, |span| span.0);
-        left = actions_left(server, id, schedule, ((after, until), began), doubts).await?;
+    let (span, mut left) = ((from, schedule.counted_until.unwrap_or(until)), usize::MAX);
+    if schedule.state().limited_actions && schedule.counted_until.is_none() {
+        left = actions_left(server, id, schedule, (span, began), doubts).await?;
     }
-    Ok((first <= until).then_some(((after, until), left)))
+    Ok((first <= span.1).then_some((span, left)))
 }
 
 /// Returns how many actions the limit has left for a span, after a backfill of the pause from `began` on. Of the waiting times, those

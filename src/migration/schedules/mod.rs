@@ -9,6 +9,7 @@ mod note;
 mod pause;
 mod requests;
 mod resume;
+mod resume_all;
 mod scheduler;
 mod taken_over;
 
@@ -33,7 +34,7 @@ use statemachine::time::{nanos_of_timestamp, nanos_or_zero, timestamp, MILLISECO
 pub use self::buffer::{has_late_actions, lost_actions, moved_at};
 use self::note::Steps;
 pub use self::pause::pause;
-pub use self::resume::{resume_all, Resumed};
+pub use self::resume_all::{resume_all, Resumed, Wait};
 pub use self::scheduler::{is_chasm, last_outcome};
 use super::report::{Problem, Report};
 use super::server::{Failed, Server};
@@ -90,8 +91,7 @@ impl Schedule {
 
     /// Returns whether a user has changed the spec during a migration's pause, so that the times of the pause are unknown.
     fn has_new_spec(&self) -> bool {
-        let is_updated =
-            self.pause.is_some_and(|pause| time_of(self.info().update_time) > pause.taken_until.min(pause.time));
+        let is_updated = self.pause.is_some_and(|pause| time_of(self.info().update_time) > pause.taken_until);
         is_updated && self.paused_spec.is_some_and(|spec| spec != self.spec_digest())
     }
 
@@ -139,13 +139,15 @@ impl Schedule {
         self.described.info.clone().unwrap_or_default()
     }
 
-    /// Like [`Self::info`], but without an update during a migration's pause, after which the pause's times are still due.
-    fn info_as_paused(&self) -> ScheduleInfo {
-        let info = self.info();
-        match self.pause.filter(|pause| time_of(info.update_time) > pause.time) {
-            Some(pause) => ScheduleInfo { update_time: Some(timestamp(pause.taken_until)), ..info },
-            None => info,
+    /// Like [`Self::info`], but without an update or an export during a migration's pause, after which its times are still due.
+    pub fn info_as_paused(&self) -> ScheduleInfo {
+        let mut info = self.info();
+        for changed in [&mut info.create_time, &mut info.update_time] {
+            if let Some(pause) = self.pause.filter(|pause| time_of(*changed) > pause.time) {
+                *changed = Some(timestamp(pause.taken_until.min(pause.time)));
+            }
         }
+        info
     }
 
     fn workflow(&self) -> Option<&NewWorkflowExecutionInfo> {
@@ -386,6 +388,10 @@ pub async fn handled_until(server: &Server, id: &str, schedule: &Schedule) -> Re
     if schedule.jitter() <= 0 {
         return Ok(None);
     }
+    // The pause of an export has a nominal time already.
+    if let Some(pause) = schedule.pause.filter(|pause| pause.time < time_of(schedule.info().create_time)) {
+        return Ok(Some(pause.taken_until));
+    }
     let info =
         own_actions(server, id, schedule, schedule.for_import().info.unwrap_or_default(), schedule.taken_until())
             .await?;
@@ -401,25 +407,17 @@ async fn own_actions(
     since: i64,
 ) -> Result<ScheduleInfo, Failed> {
     if schedule.jitter() > 0 {
-        // A resumption starts a delayed time before it is due.
-        let latest = (now() + LAG_MAX).saturating_add(schedule.jitter());
-        let own = all_times(server, id, since.saturating_sub(schedule.jitter()).max(0), latest).await?;
+        let own = all_times(server, id, since.saturating_sub(schedule.jitter()).max(0), now() + LAG_MAX).await?;
         info.recent_actions.retain(|it| time_of(it.schedule_time) <= since || own.contains(&time_of(it.schedule_time)));
     }
     Ok(info)
-}
-
-/// Returns until when the times are due that a schedule had dealt with at a migration's pause, if the server shows that.
-async fn reached_at(server: &Server, id: &str, schedule: &Schedule, pause: Pause) -> Result<Option<i64>, Failed> {
-    let Some(paused) = scheduler::paused_at(server, id, pause.time).await? else { return Ok(None) };
-    Ok(jitter::backfilled_early(server, id, schedule, paused).await?.or(Some(paused)))
 }
 
 /// Returns when a migration's pause has begun, if a user has since triggered or backfilled an action for a later time.
 async fn overtaken_since(server: &Server, id: &str, schedule: &Schedule) -> Result<Option<i64>, Failed> {
     let latest = schedule.last_started();
     let Some(pause) = schedule.pause.filter(|pause| latest > pause.time) else { return Ok(None) };
-    if let Some(paused) = reached_at(server, id, schedule, pause).await? {
+    if let Some(paused) = scheduler::paused_at(server, id, pause.time).await? {
         return Ok((latest > paused).then_some(paused));
     }
     // The pause may have come late, after further times of the schedule's own.
@@ -436,7 +434,11 @@ pub async fn remains_after(
     info: ScheduleInfo,
     taken_until: i64,
 ) -> Result<i64, Failed> {
-    let info = own_actions(server, id, schedule, info, taken_until).await?;
+    let mut info = own_actions(server, id, schedule, info, taken_until).await?;
+    if let Some(updated) = &mut info.update_time {
+        // An update keeps the time that jitter is delaying.
+        *updated = timestamp(before_delayed(server, id, schedule, nanos_of_timestamp(updated)).await?);
+    }
     let (after, began) =
         (continues_after(&info, taken_until), info.recent_actions.last().map_or(0, |it| time_of(it.actual_time)));
     let has_skipped = schedule.buffers_one() && info.buffer_size > 0 && began > after;

@@ -1,4 +1,4 @@
-//! Ends the pauses of a migration, and makes up for the times that have passed during them.
+//! Ends a migration's pause of a schedule, and makes up for the times that have passed during it.
 //!
 //! Everstep does both with one op. Temporal skips a paused schedule's times until it gets round to the request that ends the
 //! pause, so that takes two patches. The first unpauses, and backfills the times until now. The second backfills those that
@@ -7,50 +7,19 @@
 
 use std::time::Duration;
 
-use anyhow::{bail, ensure};
-use futures::{StreamExt, TryStreamExt};
+use anyhow::bail;
 use proto::everstep::migration_service::v1::ResumeScheduleRequest;
 use proto::temporal::api::schedule::v1::{BackfillRequest, SchedulePatch, ScheduleState};
 use statemachine::time::{timestamp, MILLISECOND, SECOND};
 use statemachine::Rule;
 use tokio::time::sleep;
 
-use super::missed::{self, Doubted, Doubts};
+use super::missed::{self, Doubts};
 use super::note::Steps;
 use super::requests::Requests;
 use super::{all_times, change, describe, jitter, scheduler, taken_over, Schedule, Span, STEPS_MAX};
+use crate::now;
 use crate::server::{Failed, Server};
-use crate::{late, now, runs};
-
-/// What the operator must see to, although all schedules are resumed.
-#[must_use]
-pub struct Resumed(Vec<String>);
-
-impl Resumed {
-    pub fn require_clear(self) -> anyhow::Result<()> {
-        ensure!(self.0.is_empty(), self.0.join("\n"));
-        Ok(())
-    }
-}
-
-/// A schedule that needs the operator does not keep the others paused.
-pub async fn resume_all(server: &Server, ids: Vec<String>) -> anyhow::Result<Resumed> {
-    if ids.is_empty() {
-        return Ok(Resumed(Vec::new()));
-    }
-    let resume = |id: String| async move {
-        match resume(server, &id).await {
-            Err(error) if !error.is::<Failed>() => Ok(Some(error)),
-            resumed => resumed.map(|()| None),
-        }
-    };
-    let outcomes = futures::stream::iter(ids).map(resume).buffer_unordered(runs::CONCURRENCY);
-    let errors: Vec<_> =
-        late::watch(server, outcomes.try_filter_map(|error| async { Ok(error) }).try_collect()).await?;
-    let texts = Vec::from_iter(errors.iter().map(ToString::to_string));
-    ensure!(errors.iter().all(anyhow::Error::is::<Doubted>), texts.join("\n"));
-    Ok(Resumed(texts))
-}
 
 pub(super) async fn resume(server: &Server, id: &str) -> anyhow::Result<()> {
     if server.has(Rule::SuspendedSchedules) {
@@ -147,11 +116,9 @@ async fn make_up(
         }
         spans.retain(|_| left > 0);
     }
-    let needs_refill =
-        schedule.jitter() > 0 && !server.is_everstep() && (schedule.pause.is_some() || !spans.is_empty());
-    let refill = needs_refill.then_some(jitter::REFILL);
+    let refill = (schedule.pause.is_some() && schedule.jitter() > 0 && !server.is_everstep()).then_some(jitter::REFILL);
     let spans = spans.into_iter().map(|(after, end)| (after, end.min(until.unwrap_or(end))));
-    let spans = refill.into_iter().chain(spans).chain(refill).map(|(after, end)| (after + MILLISECOND, end));
+    let spans = refill.into_iter().chain(spans).map(|(after, end)| (after + MILLISECOND, end));
     let backfills = spans.filter(|(start, end)| start <= end).map(|(start, end)| BackfillRequest {
         start_time: Some(timestamp(start)),
         end_time: Some(timestamp(end)),

@@ -7,7 +7,7 @@ use proto::temporal::api::enums::v1::{EventType, ScheduleOverlapPolicy as Policy
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::{HistoryEvent, WorkflowExecutionSignaledEventAttributes as Signaled};
 use proto::temporal::api::schedule::v1::{BackfillRequest, ScheduleInfo, SchedulePatch};
-use proto::temporal::server::api::adminservice::v1::{NextTimeCache, StartScheduleArgs, WatchWorkflowResponse};
+use proto::temporal::server::api::adminservice::v1::{StartScheduleArgs, WatchWorkflowResponse};
 use proto::Message;
 use statemachine::time::{MILLISECOND, SECOND};
 
@@ -93,68 +93,42 @@ pub async fn paused_at(server: &Server, id: &str, noted: i64) -> Result<Option<i
     if server.is_everstep() {
         return Ok(Some(noted));
     }
-    let handled = handled(server, id, noted, |patch| !patch.pause.is_empty()).await?;
-    Ok(handled.map(|(_, task)| time_of(task[0].event_time)))
+    Ok(handled(server, id, noted, |patch| !patch.pause.is_empty()).await?.map(|(time, _)| time))
 }
 
-/// How a schedule has handled a migration's unpause.
-pub struct Resumption {
-    pub time: i64,
-    pub backfilled: Vec<Span>,
-    /// Where the cache of times began when the scheduler was done with backfills for the moment, if they have filled it.
-    pub cached_from: Option<i64>,
-}
-
-/// Returns the latest resumption, which was asked for after `since`.
-pub async fn resumption(server: &Server, id: &str, since: i64) -> Result<Option<Resumption>, Failed> {
-    let Some((patch, task)) = handled(server, id, since, |patch| !patch.unpause.is_empty()).await? else {
-        return Ok(None);
-    };
-    let time = time_of(task[0].event_time);
-    let caches = task.iter().filter_map(|event| match &event.attributes {
-        Some(Attributes::MarkerRecordedEventAttributes(marker)) => decode::<NextTimeCache>(marker.details.get("data")),
-        _ => None,
-    });
-    // The scheduler also fills it from the present time, for its lists.
-    let cached_from = caches.map(|cache| time_of(cache.start_time)).rfind(|start| *start != time);
-    Ok(Some(Resumption { time, backfilled: patch.backfill_request.iter().map(span).collect(), cached_from }))
+/// Returns when the schedule has handled the migration's latest unpause, which was sent after `since`, and the spans that
+/// this has backfilled.
+pub async fn resumption(server: &Server, id: &str, since: i64) -> Result<Option<(i64, Vec<Span>)>, Failed> {
+    let handled = handled(server, id, since, |patch| !patch.unpause.is_empty()).await?;
+    Ok(handled.map(|(time, patch)| (time, patch.backfill_request.iter().map(span).collect())))
 }
 
 /// Returns the spans that clients have asked to backfill after a time.
 pub async fn backfilled_by_users(server: &Server, id: &str, since: i64) -> Result<Vec<Span>, Failed> {
-    backfilled(server, id, since, |identity| identity != MIGRATION_CLIENT).await
-}
-
-pub async fn backfilled_by_migration(server: &Server, id: &str, since: i64) -> Result<Vec<Span>, Failed> {
-    backfilled(server, id, since, |identity| identity == MIGRATION_CLIENT).await
-}
-
-async fn backfilled(server: &Server, id: &str, since: i64, is_sender: fn(&str) -> bool) -> Result<Vec<Span>, Failed> {
     let events = readable_since(server, id, since, |_| false).await?;
-    let sent = events.iter().filter_map(request).filter(|(_, signal, _)| is_sender(&signal.identity));
-    Ok(sent.flat_map(|(.., patch)| patch.backfill_request).map(|backfill| span(&backfill)).collect())
+    let of_users = events.iter().filter_map(request).filter(|(_, signal, _)| signal.identity != MIGRATION_CLIENT);
+    Ok(of_users.flat_map(|(.., patch)| patch.backfill_request).map(|backfill| span(&backfill)).collect())
 }
 
 fn span(backfill: &BackfillRequest) -> Span {
     (time_of(backfill.start_time).saturating_sub(MILLISECOND), time_of(backfill.end_time))
 }
 
-/// Returns the migration's latest patch of a kind, and the events of the workflow task that has handled it, from its start on.
 async fn handled(
     server: &Server,
     id: &str,
     since: i64,
     is_it: fn(&SchedulePatch) -> bool,
-) -> Result<Option<(SchedulePatch, Vec<HistoryEvent>)>, Failed> {
+) -> Result<Option<(i64, SchedulePatch)>, Failed> {
     let is_sent = move |event: &HistoryEvent| {
         request(event).is_some_and(|(_, signal, patch)| signal.identity == MIGRATION_CLIENT && is_it(&patch))
     };
     let events = readable_since(server, id, since.saturating_sub(LAG_MAX), is_sent).await?;
     let Some(at) = events.iter().rposition(is_sent) else { return Ok(None) };
     // A task that has failed or timed out has changed nothing. The start of a task directly precedes its completion.
-    let mut tasks = events[at..].chunk_by(|_, next| next.event_type() != EventType::WorkflowTaskStarted).skip(1);
-    let task = tasks.find(|task| task.get(1).is_some_and(|end| end.event_type() == EventType::WorkflowTaskCompleted));
-    Ok(request(&events[at]).map(|(.., patch)| patch).zip(task.map(<[_]>::to_vec)))
+    let is_completed = |pair: &&[HistoryEvent]| pair[1].event_type() == EventType::WorkflowTaskCompleted;
+    let time = events[at..].windows(2).find(is_completed).map(|pair| time_of(pair[0].event_time));
+    Ok(time.zip(request(&events[at]).map(|(.., patch)| patch)))
 }
 
 /// Like [`events_since`], but returns no events where the workflow cannot be read.

@@ -44,8 +44,7 @@ pub async fn name(
         }
     }
     // Temporal may also drop a time that jitter was delaying then.
-    let delayed = jitter::still_to_take(server, id, schedule, after, until).await?;
-    let until = delayed.unwrap_or(until);
+    let until = jitter::delayed_at(server, id, schedule, until).await?.unwrap_or(until);
     let is_counted = steps.counted_until.is_some();
     // An update may have replaced the spec that had those times.
     let has_new_spec = steps.pause.is_some()

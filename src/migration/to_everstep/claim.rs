@@ -12,6 +12,7 @@ use statemachine::system::namespace::is_deleted;
 
 use super::unfinished;
 use crate::condition::Condition;
+use crate::schedules::Wait;
 use crate::server::Server;
 use crate::turn::Turn;
 use crate::{late, owner, Migration};
@@ -52,17 +53,17 @@ impl Claim {
     }
 
     /// Reopens the source, unless another `finish` has taken over. Returns the successor if the source stays closed.
-    async fn reopen(&self, migration: &Migration) -> anyhow::Result<Option<i64>> {
+    async fn reopen(&self, migration: &Migration, wait: Wait) -> anyhow::Result<Option<i64>> {
         let id = self.id;
         let alone = Condition::new(&migration.target, move |target| async move { is_alone(&target, id).await });
-        owner::reopen(&migration.source.only_while(alone), &migration.target, self.epoch).await
+        owner::reopen(&migration.source.only_while(alone), &migration.target, self.epoch, wait).await
     }
 
     /// Takes back what a `finish` that has failed has done to the source, unless another one has taken over.
     pub async fn give_up(&self, migration: &Migration, turn: &Turn) -> anyhow::Result<()> {
         ensure!(is_alone(&migration.target, self.id).await?, "another `finish` has taken over");
         if turn.lasts().await? || owner::successor(&migration.source).await? == Some(self.epoch) {
-            self.reopen(migration).await?;
+            self.reopen(migration, Wait::Briefly).await?;
         }
         Ok(())
     }
@@ -73,7 +74,7 @@ pub async fn undo(migration: &Migration) -> anyhow::Result<bool> {
     target.change_import(epoch, Kind::Claim(ops::Claim { claim: UNDO_CLAIM, only_from: 0 })).await?;
     late::require_no_pause(&migration.source).await?;
     let undone = async {
-        let successor = Claim { id: UNDO_CLAIM, epoch }.reopen(migration).await?;
+        let successor = Claim { id: UNDO_CLAIM, epoch }.reopen(migration, Wait::UntilDue).await?;
         ensure!(successor != Some(epoch), owner::IS_CUT);
         if let Err(failed) = target.change_import(epoch, Kind::UndoImport(UndoImport {})).await {
             // An earlier attempt may have deleted the copy.

@@ -18,11 +18,11 @@ use tonic::Code;
 use super::run::Target;
 use super::{
     begin, copy_settings, deployments, export_each, export_runs, find, orphans, probe, record, survey, trial, Created,
-    CUT_KEY, FINISHED_KEY,
+    CUT_KEY, FINISHED_KEY, UNDONE_KEY,
 };
 use crate::progress::Progress;
 use crate::report::{Problem, Report, GIVEN_UP};
-use crate::schedules::{given_up, Pause, Resumed};
+use crate::schedules::{given_up, Pause, Resumed, Wait};
 use crate::settings::{self, refusal, Names};
 use crate::to_everstep::SEALING_TIME;
 use crate::turn::Turn;
@@ -35,6 +35,8 @@ use crate::{
 const MESSAGE_TIME: i64 = 2 * SECOND;
 /// In the target's data once a `finish` has begun to resume schedules: a JSON array of those that it could not create.
 const LACKING_KEY: &str = "everstep-lacking-schedules";
+/// Has a value while a finished export has yet to resume schedules whose jitter has delayed a time.
+const DELAYED_KEY: &str = "everstep-delayed-schedules";
 
 pub async fn finish(migration: &Arc<Migration>, concessions: Concessions) -> anyhow::Result<Report> {
     let (started, mut report) = (Instant::now(), Report::default());
@@ -44,7 +46,7 @@ pub async fn finish(migration: &Arc<Migration>, concessions: Concessions) -> any
         None => {
             let prepared = prepare(migration, &created, concessions, &mut report).await;
             if !matches!(prepared, Ok(Some(_))) {
-                owner::reopen(&migration.source, &migration.target, created.successor()).await?;
+                owner::reopen(&migration.source, &migration.target, created.successor(), Wait::Briefly).await?;
             }
             let Some(prepared) = prepared? else {
                 return Ok(report.conclude("", "Nothing was handed over. Remove the causes of what is named above, wait for it to end, or give it up with --leave-refused."));
@@ -63,6 +65,7 @@ pub async fn finish(migration: &Arc<Migration>, concessions: Concessions) -> any
     );
     // Another pass would bring back what Temporal has deleted since.
     if created.is_finished {
+        resume_delayed(migration, &created).await?;
         return Ok(Report::default().conclude(done, ""));
     }
     let target = created.until(&migration.target, FINISHED_KEY).only_while(created.is_cut(&migration.source));
@@ -81,11 +84,27 @@ pub async fn finish(migration: &Arc<Migration>, concessions: Concessions) -> any
     endpoints::copy(migration, &mut report).await?;
     let resumed = export_queues_and_schedules(migration, &turn, &mut report).await?;
     report.count("seconds", started.elapsed().as_secs_f64().ceil() as i64);
-    turn.end().await;
-    resumed.require_clear().context("the hand-over is not complete until you run `finish` again")?;
+    turn.end_after(&resumed).await;
+    resumed.require_no_doubts().context("the hand-over is not complete until you run `finish` again")?;
     if report.problem_count > 0 && !concessions.leave_refused {
         let advice = "What is named above has not arrived. Before you start workers, run `finish` again, or give it up with --leave-refused.";
         return Ok(report.conclude("", advice));
+    }
+    record_end(migration, &created, &resumed).await?;
+    let mut report = Report { ok: resumed.delayed.is_empty(), ..report.conclude(&done, format!("{done} {GIVEN_UP}")) };
+    for delayed in &resumed.delayed {
+        report.problem(Problem::new("schedule", &delayed.id, delayed.to_string()));
+    }
+    if !report.ok {
+        report.result +=
+            " Then run `finish` again, which waits until it can resume the schedules that jitter keeps paused.";
+    }
+    Ok(report)
+}
+
+async fn record_end(migration: &Migration, created: &Created, resumed: &Resumed) -> anyhow::Result<()> {
+    if !resumed.delayed.is_empty() {
+        owner::put_data(&migration.target, DELAYED_KEY, "true".into()).await?;
     }
     let finished = now();
     if let Err(error) = record(migration, FINISHED_KEY, finished).await {
@@ -94,7 +113,27 @@ pub async fn finish(migration: &Arc<Migration>, concessions: Concessions) -> any
     }
     let is_cut = owner::is_cut_for(&migration.source, created.successor()).await?;
     ensure!(is_cut, "the source has been reopened by force meanwhile: both may be serving");
-    Ok(Report { ok: true, ..report.conclude(&done, format!("{done} {GIVEN_UP}")) })
+    Ok(())
+}
+
+/// Resumes the schedules that the hand-over has left paused, unless the namespace has moved on.
+async fn resume_delayed(migration: &Migration, created: &Created) -> anyhow::Result<()> {
+    let Migration { source, target, .. } = migration;
+    let is_pending = owner::data(target, DELAYED_KEY).await?.is_some_and(|value| !value.is_empty());
+    if !is_pending {
+        return Ok(());
+    }
+    ensure!(owner::successor(target).await?.is_none(), "an import has closed {target} since, and has its schedules");
+    let open = owner::while_successor(&created.until(target, UNDONE_KEY), [None]).only_while(created.is_cut(source));
+    let turn = Turn::take(&open).await?;
+    late::require_none(&open).await?;
+    turn.begin().await;
+    let resumed = schedules::resume_all(&turn.server, schedules::ids(source).await?, Wait::UntilDue).await?;
+    if resumed.delayed.is_empty() {
+        owner::put_data(&turn.server, DELAYED_KEY, String::new()).await?;
+    }
+    turn.end_after(&resumed).await;
+    resumed.require_clear()
 }
 
 /// Brings the source to rest and fixes the cut. Returns `None` if something would stay behind that the operator has not
@@ -275,7 +314,7 @@ async fn export_queues_and_schedules(
         turn.begin().await;
         owner::put_data(&migration.target, LACKING_KEY, serde_json::to_string(&refused)?).await?;
     }
-    schedules::resume_all(&migration.target, created).await
+    schedules::resume_all(&migration.target, created, Wait::Briefly).await
 }
 
 /// Creates each schedule as a migration has paused it. Returns the ids of those that this or an earlier command has created,
@@ -293,7 +332,13 @@ async fn create_schedules(migration: &Migration, report: &mut Report) -> anyhow:
         let Some(schedule) = schedules::describe(&migration.source, &id).await? else { continue };
         let mut definition = schedule.described.schedule.clone().unwrap_or_default();
         if let Some((pause, state)) = schedule.pause.zip(definition.state.as_mut().filter(|state| !state.paused)) {
-            let after = schedules::remains_after(&migration.source, &id, &schedule, schedule.info(), pause.taken_until);
+            let after = schedules::remains_after(
+                &migration.source,
+                &id,
+                &schedule,
+                schedule.info_as_paused(),
+                pause.taken_until,
+            );
             let pause = Pause { taken_until: after.await?, ..pause };
             (state.paused, state.notes) = (true, pause.note(&state.notes));
         }

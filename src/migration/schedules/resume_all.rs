@@ -1,0 +1,88 @@
+//! Resumes the schedules of a namespace, each as soon as its jitter allows.
+
+use std::collections::BTreeMap;
+
+use anyhow::ensure;
+use futures::{StreamExt, TryStreamExt};
+
+use super::jitter::{self, Delayed};
+use super::missed::Doubted;
+use super::resume::resume;
+use super::STEPS_MAX;
+use crate::server::{Failed, Server};
+use crate::{late, now, runs};
+
+/// How long a command waits for a time that jitter delays.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Wait {
+    /// Workers may be waiting for the command's end, so it rather leaves the schedule paused.
+    Briefly,
+    UntilDue,
+}
+
+/// What the operator must see to.
+#[derive(Default)]
+#[must_use]
+pub struct Resumed {
+    doubts: Vec<String>,
+    /// The schedules that are still paused.
+    pub delayed: Vec<Delayed>,
+}
+
+impl Resumed {
+    pub fn require_no_doubts(&self) -> anyhow::Result<()> {
+        ensure!(self.doubts.is_empty(), self.doubts.join("\n"));
+        Ok(())
+    }
+
+    pub fn require_clear(mut self) -> anyhow::Result<()> {
+        self.doubts.extend(self.delayed.iter().map(ToString::to_string));
+        self.require_no_doubts()
+    }
+}
+
+/// A schedule that needs the operator, or more time, does not keep the others paused.
+pub async fn resume_all(server: &Server, mut ids: Vec<String>, wait: Wait) -> anyhow::Result<Resumed> {
+    let (mut errors, mut delayed, mut announced) = (Vec::new(), Vec::<Delayed>::new(), 0);
+    let mut attempts = BTreeMap::<String, usize>::new();
+    while !ids.is_empty() {
+        for error in try_each(server, std::mem::take(&mut ids)).await? {
+            match error.downcast() {
+                Ok(later) => delayed.push(later),
+                Err(error) => errors.push(error),
+            }
+        }
+        let is_awaited = |it: &Delayed| wait == Wait::UntilDue && attempts.get(&it.id) < Some(&STEPS_MAX);
+        let awaited = delayed.iter().filter(|it| is_awaited(it));
+        let Some((first, last)) = awaited.clone().map(|it| it.due).min().zip(awaited.max_by_key(|it| it.due)) else {
+            break;
+        };
+        if std::mem::replace(&mut announced, last.due) != last.due {
+            eprintln!("waiting: {last}. Workers need not wait. If you interrupt this command, run it again");
+        }
+        // A user may take a schedule over meanwhile, as after an interruption.
+        server.note_interruption();
+        jitter::sleep_until(first - jitter::BRIEF / 2).await;
+        let until = first.max(now() + jitter::BRIEF / 2);
+        let (next, later) = delayed.into_iter().partition(|it| is_awaited(it) && it.due <= until);
+        (ids, delayed) = (Vec::into_iter(next).map(|it: Delayed| it.id).collect(), later);
+        ids.iter().for_each(|id| *attempts.entry(id.clone()).or_default() += 1);
+    }
+    let resumed = Resumed { doubts: errors.iter().map(ToString::to_string).collect(), delayed };
+    match errors.iter().all(anyhow::Error::is::<Doubted>) {
+        true => Ok(resumed),
+        false => resumed.require_clear().map(|()| Resumed::default()),
+    }
+}
+
+/// Returns the errors that concern single schedules.
+async fn try_each(server: &Server, ids: Vec<String>) -> anyhow::Result<Vec<anyhow::Error>> {
+    let resume = |id: String| async move {
+        match resume(server, &id).await {
+            Err(error) if !error.is::<Failed>() => Ok(Some(error)),
+            resumed => resumed.map(|()| None),
+        }
+    };
+    let outcomes = futures::stream::iter(ids).map(resume).buffer_unordered(runs::CONCURRENCY);
+    late::watch(server, outcomes.try_filter_map(|error| async { Ok(error) }).try_collect()).await
+}
