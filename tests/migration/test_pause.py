@@ -101,6 +101,9 @@ async def finish_stops_if_a_user_reopens_a_queue(source, commands):
         relay.is_released.set()
         assert b"a user has changed the limit" in (await finish.communicate())[1]
     assert (finish.returncode, await rate_limit(source)) == (1, (7, "the bank"))
+    await commands.run("import finish")
+    await set_rate_limit(source, 8)
+    assert "has reopened the task queue" in await commands.run("import finish", code=1)
 
 
 async def no_undo_goes_on_while_a_request_may_close_a_queue(source, commands):

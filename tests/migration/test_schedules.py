@@ -217,8 +217,9 @@ async def an_export_hands_over_before_it_waits_for_a_delayed_time(case):
     await interrupt_wait(commands, "export finish")
     assert "left it paused" in str(await commands.run("export verify", code=1))
     await (await Client.connect(case.temporal.address, namespace=case.namespace)).get_schedule_handle("job").unpause()
+    assert "has yet to resume" in str(await commands.run("export verify", code=1))
     assert "skips the times from" in await commands.run("export finish", code=1)
-    await commands.run("export finish")
+    await commands.run("export verify")
 
 
 async def a_finish_that_is_given_up_does_not_wait_for_a_delayed_time(case):

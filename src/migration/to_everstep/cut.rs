@@ -34,7 +34,7 @@ use crate::server::Server;
 use crate::settings::{self, Names};
 use crate::turn::Turn;
 use crate::workers::{Queues, Watch};
-use crate::{durable, endpoints, late, now, owner, runs, Concessions, Migration};
+use crate::{durable, endpoints, fence, late, now, owner, runs, Concessions, Migration};
 
 /// How long the source is left alone before the last pass, so that the pass finds the clients that still use it.
 const QUIET_TIME: Duration = Duration::from_secs(5);
@@ -102,6 +102,9 @@ async fn complete(
         report.note(format!(
             "{obstacle}, so a recovery or restore could lose the import: keep the source until `verify` passes"
         ));
+    }
+    if let Some(queue) = fence::lifted(source, &fence::recorded(source).await?).await?.first() {
+        bail!("{source} can run moved activities, because a user has reopened the task queue {queue:?}: set its rate limit to 0");
     }
     require_closed().await
 }

@@ -18,7 +18,7 @@ use tonic::Code;
 use super::run::Target;
 use super::{
     begin, copy_settings, deployments, export_each, export_runs, find, orphans, probe, record, survey, trial, Created,
-    CUT_KEY, FINISHED_KEY, UNDONE_KEY,
+    CUT_KEY, DELAYED_KEY, FINISHED_KEY, UNDONE_KEY,
 };
 use crate::progress::Progress;
 use crate::report::{Problem, Report, GIVEN_UP};
@@ -35,8 +35,6 @@ use crate::{
 const MESSAGE_TIME: i64 = 2 * SECOND;
 /// In the target's data once a `finish` has begun to resume schedules: a JSON array of those that it could not create.
 const LACKING_KEY: &str = "everstep-lacking-schedules";
-/// Has a value while a finished export has yet to resume schedules whose jitter has delayed a time.
-const DELAYED_KEY: &str = "everstep-delayed-schedules";
 
 pub async fn finish(migration: &Arc<Migration>, concessions: Concessions) -> anyhow::Result<Report> {
     let (started, mut report) = (Instant::now(), Report::default());
@@ -119,8 +117,7 @@ async fn record_end(migration: &Migration, created: &Created, resumed: &Resumed)
 /// Resumes the schedules that the hand-over has left paused, unless the namespace has moved on.
 async fn resume_delayed(migration: &Migration, created: &Created) -> anyhow::Result<()> {
     let Migration { source, target, .. } = migration;
-    let is_pending = owner::data(target, DELAYED_KEY).await?.is_some_and(|value| !value.is_empty());
-    if !is_pending {
+    if !created.has_delayed {
         return Ok(());
     }
     ensure!(owner::successor(target).await?.is_none(), "an import has closed {target} since, and has its schedules");
@@ -128,7 +125,13 @@ async fn resume_delayed(migration: &Migration, created: &Created) -> anyhow::Res
     let turn = Turn::take(&open).await?;
     late::require_none(&open).await?;
     turn.begin().await;
-    let resumed = schedules::resume_all(&turn.server, schedules::ids(source).await?, Wait::UntilDue).await?;
+    let resumed = schedules::resume_all(&turn.server, schedules::ids(source).await?, Wait::UntilDue).await;
+    let resumed = resumed.with_context(|| {
+        format!(
+            "schedules may still be paused: run `finish` again, or if you have deleted the source, `everstep import undo --force \
+             --from {target}` for this namespace"
+        )
+    })?;
     if resumed.delayed.is_empty() {
         owner::put_data(&turn.server, DELAYED_KEY, String::new()).await?;
     }

@@ -40,6 +40,8 @@ const SOURCE_KEY: &str = "everstep-source";
 const COPIED_KEY: &str = "everstep-copied-until";
 const CUT_KEY: &str = "everstep-cut";
 const FINISHED_KEY: &str = "everstep-finished";
+/// Has a value while a finished export has yet to resume schedules whose jitter has delayed a time.
+const DELAYED_KEY: &str = "everstep-delayed-schedules";
 /// Has the id of the target's namespace once an `undo` has begun to delete it.
 const UNDONE_KEY: &str = "everstep-undone";
 /// The most by which the clocks of the source and of this machine may differ.
@@ -55,6 +57,7 @@ pub(super) struct Created {
     copied_until: i64,
     pub cut: Option<i64>,
     pub is_finished: bool,
+    pub has_delayed: bool,
     is_undone: bool,
 }
 
@@ -99,6 +102,7 @@ pub(super) async fn find(migration: &Migration) -> anyhow::Result<Option<Created
         copied_until,
         cut,
         is_finished,
+        has_delayed: info.data.get(DELAYED_KEY).is_some_and(|value| !value.is_empty()),
         is_undone,
     }))
 }

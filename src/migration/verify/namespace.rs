@@ -20,6 +20,9 @@ pub async fn check_owner(migration: &Migration, phase: Phase, report: &mut Repor
         false => to_temporal::find(migration).await?.map(|it| (it.successor(), it.is_finished)).unwrap_or_default(),
     };
     let of_namespace = |reason| Problem::new("namespace", &source.namespace, reason);
+    if !target.is_everstep() && to_temporal::find(migration).await?.is_some_and(|it| it.has_delayed) {
+        report.problem(of_namespace("`finish` has yet to resume schedules that jitter has kept paused: run it again"));
+    }
     if matches!(phase, Phase::Finished(_) | Phase::Cut(_)) && !owner::may_take_over(migration, own).await? {
         report.problem(of_namespace("the source was reopened or restored, or has another target: both may be serving"));
     } else if is_finished {
