@@ -18,7 +18,7 @@ from temporalio.api.workflowservice.v1 import PatchScheduleRequest
 from temporalio.client import Client
 from temporalio.service import RPCError
 
-EVERY = timedelta(seconds=2)
+EVERY, JITTER = timedelta(seconds=2), timedelta(seconds=40)
 OVERLAP = sdk.SchedulePolicy(overlap=sdk.ScheduleOverlapPolicy.ALLOW_ALL)
 BUFFER_ALL = sdk.SchedulePolicy(overlap=sdk.ScheduleOverlapPolicy.BUFFER_ALL)
 FAIL = {
@@ -131,19 +131,20 @@ async def an_export_skips_no_time_with_jitter(case):
     await case.assert_each_time_has_run_once()
 
 
-async def create_with_one_delayed_time(case, limit=0, is_last=True):
+async def create_with_one_delayed_time(case, limit=0, is_last=True, has_jitter=True):
     """Each schedule's jitter differs between the servers. Returns when all times are due."""
     client = await Client.connect(case.source.address, namespace=case.namespace)
-    first, jitter = datetime.fromtimestamp(time.time() // 2 * 2 + 4, UTC), timedelta(seconds=40)
-    every = jitter if is_last else timedelta(days=1)
+    first = datetime.fromtimestamp(time.time() // 2 * 2 + 4, UTC)
+    every = JITTER if is_last else timedelta(days=1)
     offset = timedelta(seconds=first.timestamp() % every.total_seconds())
-    spec = sdk.ScheduleSpec(intervals=[sdk.ScheduleIntervalSpec(every, offset)], jitter=jitter, start_at=first)
+    spec = sdk.ScheduleSpec(intervals=[sdk.ScheduleIntervalSpec(every, offset)], start_at=first)
+    spec.jitter = JITTER if has_jitter else None
     spec.end_at = first + EVERY if is_last else None
     for name in DELAYED:
         action = sdk.ScheduleActionStartWorkflow("Job", id=name, task_queue="jobs", run_timeout=EVERY / 2)
         state = sdk.ScheduleState(limited_actions=limit > 0, remaining_actions=limit)
         await client.create_schedule(name, sdk.Schedule(action, spec, OVERLAP, state))
-    return first + jitter
+    return first + JITTER
 
 
 async def export(commands):
@@ -234,13 +235,59 @@ async def a_finish_that_is_given_up_does_not_wait_for_a_delayed_time(case):
 
 
 async def update_all(server, namespace):
+    def set_jitter(it):
+        it.description.schedule.spec.jitter = JITTER
+        return sdk.ScheduleUpdate(it.description.schedule)
+
     client = await Client.connect(server.address, namespace=namespace)
     for name in DELAYED:
-        await client.get_schedule_handle(name).update(lambda it: sdk.ScheduleUpdate(it.description.schedule))
+        await client.get_schedule_handle(name).update(set_jitter)
+
+
+async def assert_that_each_has_taken_one_action(case, server, due):
+    """No server would start a workflow twice by itself, but it would use up an action."""
+    await assert_that_each_has_run_once(case, server, due)
+    client = await Client.connect(server.address, namespace=case.namespace)
+    for name in DELAYED:
+        assert (await client.get_schedule_handle(name).describe()).schedule.state.remaining_actions == 1
+
+
+async def add_jitter_after_a_time(case):
+    due = await create_with_one_delayed_time(case, limit=2, is_last=False, has_jitter=False)
+    await assert_that_each_has_run_once(case, case.source, due - JITTER)
+    await update_all(case.source, case.namespace)
+    return due
+
+
+async def an_import_repeats_no_time_that_new_jitter_would_delay(case):
+    due = await add_jitter_after_a_time(case)
+    await case.commands.run(*FINISH)
+    await assert_that_each_has_taken_one_action(case, case.target, due)
+
+
+async def nor_does_an_undo(case):
+    due = await add_jitter_after_a_time(case)
+    async with case.killed(FINISH, "PatchSchedule"):
+        pass
+    await case.commands.run(*UNDO)
+    await assert_that_each_has_taken_one_action(case, case.source, due)
+
+
+async def an_overdue_time_does_not_wait_for_a_delayed_one(case):
+    """The two would overlap. The second time's jitter ends at the next time, which is years away."""
+    case.client, first = await Client.connect(case.source.address, namespace=case.namespace), int(time.time()) + 14
+    every = timedelta(days=1000)
+    intervals = [sdk.ScheduleIntervalSpec(every, timedelta(seconds=at) % every) for at in (first, first + 1)]
+    action = sdk.ScheduleActionStartWorkflow("Job", id="job", task_queue="jobs")
+    await case.client.create_schedule("job", sdk.Schedule(action, sdk.ScheduleSpec(intervals=intervals, jitter=every)))
+    async with case.killed(FINISH, "PatchSchedule"):
+        pass
+    await asyncio.sleep(first + 1 - time.time())
+    await interrupt_wait(case.commands, *UNDO)
+    assert await eventually(case.times) == [datetime.fromtimestamp(first, UTC)]
 
 
 async def updates_around_a_move_drop_no_delayed_time(case):
-    """Temporal would not start a workflow twice, but use up an action."""
     due = await create_with_one_delayed_time(case, limit=2, is_last=False)
     await asyncio.sleep(4)
     await update_all(case.source, case.namespace)
@@ -251,10 +298,7 @@ async def updates_around_a_move_drop_no_delayed_time(case):
     else:
         await export(Commands(case.source, case.temporal, case.namespace))
     await update_all(case.temporal, case.namespace)
-    await assert_that_each_has_run_once(case, case.temporal, due)
-    client = await Client.connect(case.temporal.address, namespace=case.namespace)
-    for name in DELAYED:
-        assert (await client.get_schedule_handle(name).describe()).schedule.state.remaining_actions == 1
+    await assert_that_each_has_taken_one_action(case, case.temporal, due)
 
 
 async def updates_around_an_export_drop_no_delayed_time(case):
@@ -266,10 +310,7 @@ async def an_import_takes_over_what_an_export_has_left_paused(case):
     await asyncio.sleep(12)
     await (await Commands(case.source, case.temporal, case.namespace).start("export finish")).communicate()
     await Commands(case.target, case.temporal, case.namespace).run(*FINISH)
-    await assert_that_each_has_run_once(case, case.target, due)
-    client = await Client.connect(case.target.address, namespace=case.namespace)
-    for name in DELAYED:
-        assert (await client.get_schedule_handle(name).describe()).schedule.state.remaining_actions == 1
+    await assert_that_each_has_taken_one_action(case, case.target, due)
 
 
 async def a_delayed_resumption_keeps_to_a_limit(case):
@@ -631,6 +672,9 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         a_further_move_repeats_no_time_that_everstep_delays_more,
         a_finish_that_is_given_up_does_not_wait_for_a_delayed_time,
         updates_around_a_move_drop_no_delayed_time,
+        an_import_repeats_no_time_that_new_jitter_would_delay,
+        nor_does_an_undo,
+        an_overdue_time_does_not_wait_for_a_delayed_one,
         an_undo_that_may_not_write_awaits_a_pause_within_its_deadline,
         a_delayed_resumption_keeps_to_a_limit,
         a_request_that_comes_after_the_next_command_repeats_no_time,

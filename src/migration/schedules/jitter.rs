@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use super::{all_times, before_delayed, describe, times, Schedule, Span, LAG_MAX};
 use crate::server::{Failed, Server};
-use crate::{now, rfc3339, runs};
+use crate::{now, rfc3339, runs, time_of};
 
 /// A span without any time, in the year 2198. Temporal fills the cache anew for a span before the cached ones, so after this one's
 /// backfill, the next begins by nominal times. From the cache, it would begin by due times, which differ from Everstep's.
@@ -62,6 +62,16 @@ pub async fn taken_early(server: &Server, id: &str, schedule: &Schedule) -> Resu
     Ok(delayed.filter(|due| *due < next && schedule.actions_left() > 0))
 }
 
+/// Like [`before_delayed`], but returns when the delayed time is due if it has started already, under an earlier spec.
+pub async fn dealt_with(server: &Server, id: &str, schedule: &Schedule, time: i64) -> Result<i64, Failed> {
+    let before = before_delayed(server, id, schedule, time).await?;
+    if time_of(schedule.info().update_time) <= before {
+        return Ok(before);
+    }
+    let Some(due) = delayed_at(server, id, schedule, time).await? else { return Ok(before) };
+    Ok(if has_workflow(server, schedule, nominal_time(server, id, schedule, due).await?).await? { due } else { before })
+}
+
 /// Lets a pause go on until jitter delays no time, or fails with [`Delayed`] if that is not soon. Returns whether it has waited.
 pub async fn await_gap(server: &Server, id: &str, schedule: &Schedule) -> anyhow::Result<bool> {
     let Some(pause) = schedule.pause.filter(|_| !schedule.state().paused) else { return Ok(false) };
@@ -96,9 +106,9 @@ pub async fn fate(server: &Server, id: &str, schedule: &Schedule, after: i64, en
     // Temporal may take it late, together with the next one.
     let until = now() + WAIT_MAX;
     let next = times(server, id, due, until - LAG_MAX).await?.first().copied();
-    let run = workflow_of(server, id, schedule, due).await?;
+    let nominal = nominal_time(server, id, schedule, due).await?;
     while let Some(latest) = describe(server, id).await? {
-        if latest.has_started(due) || runs::describe(server, &run).await?.is_some() {
+        if latest.has_started(due) || has_workflow(server, &latest, nominal).await? {
             break;
         }
         // Actions start in order.
@@ -115,8 +125,8 @@ pub async fn fate(server: &Server, id: &str, schedule: &Schedule, after: i64, en
     Ok(Fate::Taken)
 }
 
-/// Returns the workflow of a time. Its id has the nominal time, a whole second, and a list has the time only if it begins before that.
-async fn workflow_of(server: &Server, id: &str, schedule: &Schedule, due: i64) -> Result<WorkflowExecution, Failed> {
+/// A nominal time is a whole second, and a list has a time only if it begins before that.
+async fn nominal_time(server: &Server, id: &str, schedule: &Schedule, due: i64) -> Result<i64, Failed> {
     let (mut before, mut nominal) = (due.saturating_sub(schedule.jitter()).max(0) / SECOND - 1, due / SECOND);
     while nominal - before > 1 {
         let middle = before + (nominal - before) / 2;
@@ -125,6 +135,13 @@ async fn workflow_of(server: &Server, id: &str, schedule: &Schedule, due: i64) -
             false => before = middle,
         }
     }
-    let prefix = schedule.workflow().map_or("", |workflow| &workflow.workflow_id);
-    Ok(WorkflowExecution { workflow_id: format!("{prefix}-{}", rfc3339(nominal * SECOND)), run_id: String::new() })
+    Ok(nominal * SECOND)
+}
+
+/// Returns whether a workflow shows that a time has started. Its id ends with the nominal time.
+async fn has_workflow(server: &Server, schedule: &Schedule, nominal: i64) -> Result<bool, Failed> {
+    let (prefix, suffix) = (schedule.workflow().map_or("", |it| &it.workflow_id), format!("-{}", rfc3339(nominal)));
+    let run = WorkflowExecution { workflow_id: format!("{prefix}{suffix}"), run_id: String::new() };
+    let mut recent = schedule.info().recent_actions.into_iter().filter_map(|action| action.start_workflow_result);
+    Ok(recent.any(|run| run.workflow_id.ends_with(&suffix)) || runs::describe(server, &run).await?.is_some())
 }

@@ -24,8 +24,12 @@ impl Doubts {
         }
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     pub fn require_none(self, id: &str) -> Result<(), Doubted> {
-        self.0.is_empty().then_some(()).ok_or_else(|| Doubted(id.into()))
+        self.is_empty().then_some(()).ok_or_else(|| Doubted(id.into()))
     }
 }
 
@@ -46,7 +50,15 @@ pub async fn in_pause(
     let mut taken_until = pause.taken_until;
     if all.buffer_size > 0 || schedule.hides_buffer(server) {
         let paused = scheduler::paused_at(server, id, pause.time).await?.unwrap_or(pause.time);
-        taken_until = before_delayed(server, id, schedule, paused).await?;
+        taken_until = jitter::dealt_with(server, id, schedule, paused).await?;
+        if let Some(due) = buffer::may_hold_delayed(server, id, schedule, taken_until, paused).await? {
+            taken_until = due;
+            doubts.add(format!(
+                "the schedule {id:?} skips its time {}, unless that was waiting since before an update: {BACKFILL} once nothing \
+                 waits",
+                rfc3339(due)
+            ));
+        }
         if buffer::may_have_dropped(server, id, schedule, paused).await? {
             doubts.add(format!(
                 "the schedule {id:?} may have dropped waiting times until {}: {BACKFILL}",
@@ -59,10 +71,14 @@ pub async fn in_pause(
     let are_pushed_out =
         overtaken.is_some() && info.recent_actions.is_empty() && all.action_count > all.recent_actions.len() as i64;
     let (after, until) = (super::remains_after(server, id, schedule, info, taken_until).await?, now());
-    let is_overlapped = |(from, to): &Span| *to > after && *from < until;
+    let mut is_backfilled = false;
+    for (from, to) in scheduler::backfilled_by_users(server, id, pause.time).await? {
+        let (from, to) = (after.max(from.saturating_sub(schedule.jitter())), to.min(until));
+        is_backfilled = is_backfilled || from < to && !times(server, id, from, to).await?.is_empty();
+    }
     let change = if schedule.has_new_spec() {
         "changed its spec"
-    } else if scheduler::backfilled_by_users(server, id, pause.time).await?.iter().any(is_overlapped) {
+    } else if is_backfilled {
         "backfilled it"
     } else if are_pushed_out {
         "triggered it often"

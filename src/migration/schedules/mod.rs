@@ -91,7 +91,8 @@ impl Schedule {
 
     /// Returns whether a user has changed the spec during a migration's pause, so that the times of the pause are unknown.
     fn has_new_spec(&self) -> bool {
-        let is_updated = self.pause.is_some_and(|pause| time_of(self.info().update_time) > pause.taken_until);
+        let is_updated =
+            self.pause.is_some_and(|pause| time_of(self.info().update_time) > pause.taken_until.min(pause.time));
         is_updated && self.paused_spec.is_some_and(|spec| spec != self.spec_digest())
     }
 
@@ -395,7 +396,7 @@ pub async fn handled_until(server: &Server, id: &str, schedule: &Schedule) -> Re
     let info =
         own_actions(server, id, schedule, schedule.for_import().info.unwrap_or_default(), schedule.taken_until())
             .await?;
-    before_delayed(server, id, schedule, continues_after(&info, schedule.taken_until())).await.map(Some)
+    jitter::dealt_with(server, id, schedule, continues_after(&info, schedule.taken_until())).await.map(Some)
 }
 
 /// Leaves out the triggers after `since`, which can overtake a time that jitter delays.
@@ -437,7 +438,7 @@ pub async fn remains_after(
     let mut info = own_actions(server, id, schedule, info, taken_until).await?;
     if let Some(updated) = &mut info.update_time {
         // An update keeps the time that jitter is delaying.
-        *updated = timestamp(before_delayed(server, id, schedule, nanos_of_timestamp(updated)).await?);
+        *updated = timestamp(jitter::dealt_with(server, id, schedule, nanos_of_timestamp(updated)).await?);
     }
     let (after, began) =
         (continues_after(&info, taken_until), info.recent_actions.last().map_or(0, |it| time_of(it.actual_time)));

@@ -9,7 +9,7 @@ use tokio::time::{sleep, Instant};
 
 use super::missed::Doubts;
 use super::note::Steps;
-use super::{before_delayed, change, describe, jitter, remains_after, resume, taken_over, Pause, Schedule, STEPS_MAX};
+use super::{change, describe, jitter, remains_after, resume, taken_over, Pause, Schedule, STEPS_MAX};
 use crate::now;
 use crate::server::{Failed, Server};
 
@@ -38,7 +38,7 @@ pub async fn pause(server: &Server, id: &str) -> anyhow::Result<Option<Schedule>
         }
         let before = match jitter::taken_early(server, id, &schedule).await? {
             Some(due) => due,
-            None => before_delayed(server, id, &schedule, schedule.worked_until()).await?,
+            None => jitter::dealt_with(server, id, &schedule, schedule.worked_until()).await?,
         };
         let taken_until = remains_after(server, id, &schedule, schedule.info(), before).await?;
         let paused = if server.is_everstep() {

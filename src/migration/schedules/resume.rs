@@ -14,10 +14,11 @@ use statemachine::time::{timestamp, MILLISECOND, SECOND};
 use statemachine::Rule;
 use tokio::time::sleep;
 
+use super::jitter::Delayed;
 use super::missed::{self, Doubts};
 use super::note::Steps;
 use super::requests::Requests;
-use super::{all_times, change, describe, jitter, scheduler, taken_over, Schedule, Span, STEPS_MAX};
+use super::{all_times, change, describe, jitter, scheduler, taken_over, times, Pause, Schedule, Span, STEPS_MAX};
 use crate::now;
 use crate::server::{Failed, Server};
 
@@ -29,12 +30,14 @@ pub(super) async fn resume(server: &Server, id: &str) -> anyhow::Result<()> {
         between_times().await;
     }
     let Some(mut found) = describe(server, id).await? else { return Ok(()) };
-    if jitter::await_gap(server, id, &found).await? {
-        found = describe(server, id).await?.unwrap_or(found);
+    match jitter::await_gap(server, id, &found).await {
+        Err(delayed) if delayed.is::<Delayed>() => return catch_up(server, id, found).await.and(Err(delayed)),
+        Ok(true) => found = describe(server, id).await?.unwrap_or(found),
+        other => drop(other?),
     }
     let had_note = found.has_note();
     let (mut latest, mut doubts) = (change::restore(server, id, found).await?, Doubts::default());
-    let is_chasm = had_note && scheduler::is_chasm(server, id).await?;
+    let is_chasm = had_note && scheduler::is_chasm(server, id).await? && describe(server, id).await?.is_some();
     if is_chasm {
         doubts.add(format!(
             "the schedule {id:?} runs on Temporal's CHASM scheduler, which may skip or repeat times as it is resumed: compare \
@@ -73,18 +76,42 @@ pub(super) async fn resume(server: &Server, id: &str) -> anyhow::Result<()> {
             }
             (Some(pause), _) => {
                 let spans = missed::in_pause(server, id, &schedule, pause, &mut doubts).await?;
-                make_up(server, id, &schedule, spans, schedule.actions_left()).await?
+                make_up(server, id, &schedule, spans, schedule.actions_left(), None).await?
             }
             (None, Some(_)) if std::mem::take(&mut needs_update) => {
                 change::update(server, id, &schedule, schedule.stored.clone()).await?
             }
             (None, Some(after)) => {
                 let (span, left) = missed::since(server, id, &schedule, after, &mut doubts).await?.unzip();
-                make_up(server, id, &schedule, Vec::from_iter(span), left.unwrap_or_default()).await?
+                make_up(server, id, &schedule, Vec::from_iter(span), left.unwrap_or_default(), None).await?
             }
         };
     }
     bail!("the schedule {id:?} keeps changing, and is not resumed: run the command again")
+}
+
+/// Backfills what is due while the schedule stays paused, if its overlap policy could drop that together with the delayed time.
+async fn catch_up(server: &Server, id: &str, found: Schedule) -> anyhow::Result<()> {
+    // The note must go on covering waiting actions, which the pause may drop.
+    let may_drop = |it: &Schedule| {
+        it.backfilled_times_max() < usize::MAX
+            && it.info().buffer_size == 0
+            && !it.hides_buffer(server)
+            && !it.state().paused
+    };
+    let mut latest = change::restore(server, id, found).await?;
+    for _ in 0..STEPS_MAX {
+        let Some(schedule) = latest.filter(may_drop) else { break };
+        let (Some(pause), mut doubts) = (schedule.pause, Doubts::default()) else { break };
+        let spans = missed::in_pause(server, id, &schedule, pause, &mut doubts).await?;
+        let [(after, until)] = spans[..] else { break };
+        let until = jitter::dealt_with(server, id, &schedule, until).await?;
+        if !doubts.is_empty() || times(server, id, after, until).await?.is_empty() {
+            break;
+        }
+        latest = make_up(server, id, &schedule, vec![(after, until)], schedule.actions_left(), Some(pause)).await?;
+    }
+    Ok(())
 }
 
 /// Waits for a moment early in a second. Times without jitter are whole seconds, so none is due during the next requests.
@@ -93,13 +120,14 @@ async fn between_times() {
 }
 
 /// Takes the next step towards backfilling some spans, which are in order, and returns the schedule as it is then. Its limit
-/// has `left` actions for them.
+/// has `left` actions for them. The backfill ends its pause, unless that `goes_on`.
 async fn make_up(
     server: &Server,
     id: &str,
     schedule: &Schedule,
     mut spans: Vec<Span>,
     left: usize,
+    goes_on: Option<Pause>,
 ) -> anyhow::Result<Option<Schedule>> {
     let (state, until) = (schedule.state(), schedule.counted_until.or(spans.last().map(|(_, until)| *until)));
     if state.limited_actions && schedule.counted_until.is_none() {
@@ -124,9 +152,14 @@ async fn make_up(
         end_time: Some(timestamp(end)),
         overlap_policy: 0,
     });
-    let note = Steps { resumed_after: schedule.pause.and(until), ..Default::default() }.note(&state.notes);
-    let unpause = if note.is_empty() { "Resumed by everstep".into() } else { note };
-    let patch = SchedulePatch { unpause, backfill_request: backfills.collect(), ..Default::default() };
+    let mut patch = SchedulePatch { backfill_request: backfills.collect(), ..Default::default() };
+    if let Some((pause, taken_until)) = goes_on.zip(until) {
+        let pause = Some(Pause { taken_until, ..pause });
+        patch.pause = Steps { pause, spec: schedule.paused_spec, ..Default::default() }.note(&state.notes);
+    } else {
+        let note = Steps { resumed_after: schedule.pause.and(until), ..Default::default() }.note(&state.notes);
+        patch.unpause = if note.is_empty() { "Resumed by everstep".into() } else { note };
+    }
     change::patch(server, id, schedule, patch).await
 }
 
