@@ -16,6 +16,8 @@ impl Version {
     /// Schedules no longer follow workflows that may overlap.
     pub const UNFOLLOWED_OVERLAPS: (u32, u32) = (1, 23);
     pub const ONLY_ADVANCED_VISIBILITY: (u32, u32) = (1, 24);
+    /// A schedule's future times include one that jitter is delaying.
+    pub const LISTS_DELAYED_TIMES: (u32, u32) = (1, 25);
     /// Descriptions of runs have the request id of their start.
     const START_REQUEST_IDS: (u32, u32) = (1, 28);
     pub const STANDALONE_ACTIVITIES: (u32, u32) = (1, 30);

@@ -18,7 +18,7 @@ from temporalio.api.workflowservice.v1 import PatchScheduleRequest
 from temporalio.client import Client
 from temporalio.service import RPCError
 
-EVERY, JITTER = timedelta(seconds=2), timedelta(seconds=40)
+EVERY, JITTER = timedelta(seconds=2), timedelta(seconds=55)
 OVERLAP = sdk.SchedulePolicy(overlap=sdk.ScheduleOverlapPolicy.ALLOW_ALL)
 BUFFER_ALL = sdk.SchedulePolicy(overlap=sdk.ScheduleOverlapPolicy.BUFFER_ALL)
 FAIL = {
@@ -223,20 +223,31 @@ async def an_export_hands_over_before_it_waits_for_a_delayed_time(case):
     await commands.run("export verify")
 
 
+async def give_up(case):
+    """Lets `finish` pause all schedules, and then fail for a late client."""
+    client = await Client.connect(case.source.address, namespace=case.namespace)
+    async with case.stalled(FINISH, "PatchSchedule") as (relay, finish):
+        await client.start_workflow("Late", id="late", task_queue="late")
+        relay.is_released.set()
+        errors = (await finish.communicate())[1]
+    assert finish.returncode == 1
+    return errors
+
+
 async def a_finish_that_is_given_up_does_not_wait_for_a_delayed_time(case):
     await create_with_a_time_that_is_delayed_for_days(case)
-    async with case.stalled(FINISH, "PatchSchedule") as (relay, finish):
-        await case.client.start_workflow("Late", id="late", task_queue="late")
-        relay.is_released.set()
-        assert b"cannot be resumed before" in (await finish.communicate())[1]
+    assert b"cannot be resumed before" in await give_up(case)
     careful = Commands(case.target, case.source, case.namespace)
     await interrupt_wait(careful, *UNDO, "--force")
     await careful.run(*FINISH)
 
 
-async def update_all(server, namespace):
+async def update_all(server, namespace, shift=timedelta()):
     def set_jitter(it):
-        it.description.schedule.spec.jitter = JITTER
+        spec = it.description.schedule.spec
+        spec.intervals[0].offset = ((spec.intervals[0].offset or timedelta()) + shift) % spec.intervals[0].every
+        spec.start_at += shift
+        spec.jitter = JITTER
         return sdk.ScheduleUpdate(it.description.schedule)
 
     client = await Client.connect(server.address, namespace=namespace)
@@ -253,9 +264,10 @@ async def assert_that_each_has_taken_one_action(case, server, due):
 
 
 async def add_jitter_after_a_time(case):
+    """Also moves the time, so that its workflow's id does not show that it has started."""
     due = await create_with_one_delayed_time(case, limit=2, is_last=False, has_jitter=False)
     await assert_that_each_has_run_once(case, case.source, due - JITTER)
-    await update_all(case.source, case.namespace)
+    await update_all(case.source, case.namespace, shift=timedelta(seconds=-1))
     return due
 
 
@@ -267,8 +279,7 @@ async def an_import_repeats_no_time_that_new_jitter_would_delay(case):
 
 async def nor_does_an_undo(case):
     due = await add_jitter_after_a_time(case)
-    async with case.killed(FINISH, "PatchSchedule"):
-        pass
+    await give_up(case)
     await case.commands.run(*UNDO)
     await assert_that_each_has_taken_one_action(case, case.source, due)
 
@@ -292,8 +303,7 @@ async def updates_around_a_move_drop_no_delayed_time(case):
     await asyncio.sleep(4)
     await update_all(case.source, case.namespace)
     if case.source is case.temporal:
-        async with case.killed(FINISH, "PatchSchedule"):
-            pass
+        await give_up(case)
         await case.commands.run(*UNDO)
     else:
         await export(Commands(case.source, case.temporal, case.namespace))

@@ -8,7 +8,7 @@ use statemachine::schedule::import::continues_after;
 use statemachine::time::{MILLISECOND, SECOND};
 use tokio::time::sleep;
 
-use super::{all_times, describe, jitter, overtaken_since, scheduler, times, Schedule, Span, LAG_MAX};
+use super::{all_times, describe, overtaken_since, scheduler, times, Schedule, Span, LAG_MAX};
 use crate::report::Problem;
 use crate::server::Failed;
 use crate::{now, time_of, Server};
@@ -51,23 +51,6 @@ pub async fn may_have_dropped(server: &Server, id: &str, schedule: &Schedule, pa
         return Ok(false);
     }
     Ok(all_times(server, id, schedule.last_started(), paused).await?.len() as i64 != info.buffer_size)
-}
-
-/// Returns when the time is due that jitter has delayed as the schedule was `paused`, if it may have been due under an earlier
-/// spec, and be waiting since. The times until `before` were due under the present spec.
-pub async fn may_hold_delayed(
-    server: &Server,
-    id: &str,
-    schedule: &Schedule,
-    before: i64,
-    paused: i64,
-) -> Result<Option<i64>, Failed> {
-    let info = schedule.info_as_paused();
-    if !(before + 1..paused).contains(&time_of(info.update_time)) {
-        return Ok(None);
-    }
-    let known = times(server, id, schedule.last_started(), before).await?.len() as i64;
-    Ok(jitter::delayed_at(server, id, schedule, paused).await?.filter(|_| info.buffer_size > known))
 }
 
 /// Returns the problem of a schedule whose waiting actions a target would not find again. No server describes them, so a target

@@ -10,8 +10,10 @@ use proto::temporal::api::common::v1::WorkflowExecution;
 use statemachine::time::{nanos_of_timestamp, HOUR, MILLISECOND, SECOND};
 use tokio::time::sleep;
 
+use super::requests::Requests;
 use super::{all_times, before_delayed, describe, times, Schedule, Span, LAG_MAX};
 use crate::server::{Failed, Server};
+use crate::version::Version;
 use crate::{now, rfc3339, runs, time_of};
 
 /// A span without any time, in the year 2198. Temporal fills the cache anew for a span before the cached ones, so after this one's
@@ -62,14 +64,38 @@ pub async fn taken_early(server: &Server, id: &str, schedule: &Schedule) -> Resu
     Ok(delayed.filter(|due| *due < next && schedule.actions_left() > 0))
 }
 
-/// Like [`before_delayed`], but returns when the delayed time is due if it has started already, under an earlier spec.
+/// Like [`before_delayed`], but returns when the delayed time is due if the schedule has passed it already, under an earlier spec.
 pub async fn dealt_with(server: &Server, id: &str, schedule: &Schedule, time: i64) -> Result<i64, Failed> {
-    let before = before_delayed(server, id, schedule, time).await?;
-    if time_of(schedule.info().update_time) <= before {
+    let (before, info) = (before_delayed(server, id, schedule, time).await?, schedule.info());
+    if let Some(pause) = schedule.pause.filter(|_| schedule.paused_spec.is_some()) {
+        // The command that has paused the schedule has found that out.
+        return Ok(before.max(pause.taken_until));
+    }
+    let updated = time_of(info.update_time);
+    if updated <= before {
         return Ok(before);
     }
     let Some(due) = delayed_at(server, id, schedule, time).await? else { return Ok(before) };
-    Ok(if has_workflow(server, schedule, nominal_time(server, id, schedule, due).await?).await? { due } else { before })
+    let nominal = nominal_time(server, id, schedule, due).await?;
+    let has_passed = if updated < nominal {
+        false
+    } else if lists_what_remains(server, id, schedule, due).await? {
+        info.future_action_times.first().is_none_or(|next| nanos_of_timestamp(next) > due)
+    } else {
+        has_workflow(server, schedule, nominal).await?
+    };
+    Ok(if has_passed { due } else { before })
+}
+
+/// Returns whether a time that an update has met during its delay is among the future ones, unless Temporal has passed it.
+async fn lists_what_remains(server: &Server, id: &str, schedule: &Schedule, due: i64) -> Result<bool, Failed> {
+    let may_be_waiting = due <= schedule.read_at && schedule.info().buffer_size > 0;
+    if schedule.is_paused() || may_be_waiting || server.version.is_before(Version::LISTS_DELAYED_TIMES) {
+        return Ok(false);
+    }
+    // After an unpause, the time may be only in the cache.
+    let updated = time_of(schedule.info().update_time);
+    Ok(Requests::read(server, id, updated).await?.is_some_and(|all| !all.has_unpaused(updated)))
 }
 
 /// Lets a pause go on until jitter delays no time, or fails with [`Delayed`] if that is not soon. Returns whether it has waited.

@@ -51,14 +51,6 @@ pub async fn in_pause(
     if all.buffer_size > 0 || schedule.hides_buffer(server) {
         let paused = scheduler::paused_at(server, id, pause.time).await?.unwrap_or(pause.time);
         taken_until = jitter::dealt_with(server, id, schedule, paused).await?;
-        if let Some(due) = buffer::may_hold_delayed(server, id, schedule, taken_until, paused).await? {
-            taken_until = due;
-            doubts.add(format!(
-                "the schedule {id:?} skips its time {}, unless that was waiting since before an update: {BACKFILL} once nothing \
-                 waits",
-                rfc3339(due)
-            ));
-        }
         if buffer::may_have_dropped(server, id, schedule, paused).await? {
             doubts.add(format!(
                 "the schedule {id:?} may have dropped waiting times until {}: {BACKFILL}",

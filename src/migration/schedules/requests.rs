@@ -171,6 +171,10 @@ impl Requests {
         all.any(|backfill| time_of(backfill.start_time) < until && time_of(backfill.end_time) > after)
     }
 
+    pub fn has_unpaused(&self, since: i64) -> bool {
+        self.patches().any(|request| request.time > since && !request.patch.unpause.is_empty())
+    }
+
     pub fn last_own_patch(&self) -> Option<&Request> {
         self.patches().find(|request| request.is_own())
     }

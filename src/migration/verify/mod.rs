@@ -101,7 +101,7 @@ pub async fn all(migration: &Arc<Migration>, allow_uncertain: bool) -> anyhow::R
     let covered = crate::references::covered(source, &mut report);
     let rest = match phase {
         Phase::Copying | Phase::CopyingClosed => {
-            " The move is NOT finished: keep the source's namespace, and run `finish`."
+            " The move is NOT finished: keep the source's namespace, and run `finish`, after any `undo` that has begun."
         }
         Phase::Finished(_) | Phase::Cut(_) => "",
     };
