@@ -21,7 +21,6 @@ pub enum Wait {
 }
 
 /// What the operator must see to.
-#[derive(Default)]
 #[must_use]
 pub struct Resumed {
     doubts: Vec<String>,
@@ -35,9 +34,10 @@ impl Resumed {
         Ok(())
     }
 
-    pub fn require_clear(mut self) -> anyhow::Result<()> {
-        self.doubts.extend(self.delayed.iter().map(ToString::to_string));
-        self.require_no_doubts()
+    pub fn require_clear(&self) -> anyhow::Result<()> {
+        let all = Vec::from_iter(self.doubts.iter().cloned().chain(self.delayed.iter().map(ToString::to_string)));
+        ensure!(all.is_empty(), all.join("\n"));
+        Ok(())
     }
 }
 
@@ -64,15 +64,14 @@ pub async fn resume_all(server: &Server, mut ids: Vec<String>, wait: Wait) -> an
         server.note_interruption();
         jitter::sleep_until(first - jitter::BRIEF / 2).await;
         let until = first.max(now() + jitter::BRIEF / 2);
-        let (next, later) = delayed.into_iter().partition(|it| is_awaited(it) && it.due <= until);
-        (ids, delayed) = (Vec::into_iter(next).map(|it: Delayed| it.id).collect(), later);
+        ids.extend(delayed.extract_if(.., |it| is_awaited(it) && it.due <= until).map(|it| it.id));
         ids.iter().for_each(|id| *attempts.entry(id.clone()).or_default() += 1);
     }
     let resumed = Resumed { doubts: errors.iter().map(ToString::to_string).collect(), delayed };
-    match errors.iter().all(anyhow::Error::is::<Doubted>) {
-        true => Ok(resumed),
-        false => resumed.require_clear().map(|()| Resumed::default()),
+    if !errors.iter().all(anyhow::Error::is::<Doubted>) {
+        resumed.require_clear()?;
     }
+    Ok(resumed)
 }
 
 /// Returns the errors that concern single schedules.
