@@ -242,6 +242,25 @@ async def a_finish_that_is_given_up_does_not_wait_for_a_delayed_time(case):
     await careful.run(*FINISH)
 
 
+async def finish_stops_if_temporal_hides_whether_a_delayed_time_remains(case):
+    await create_with_a_time_that_is_delayed_for_days(case)
+    await asyncio.sleep(4)
+    await case.schedule.update(lambda it: sdk.ScheduleUpdate(it.description.schedule))
+    for toggle in (case.schedule.pause, case.schedule.unpause):
+        await case.schedule.describe()  # Temporal would drop a request that it has not handled before the next.
+        await toggle()
+    assert "does not show whether that time has yet to start" in await case.commands.run(*FINISH, code=1)
+    assert not (await case.state()).paused
+
+
+async def an_export_names_the_delayed_time_of_a_paused_schedule(case):
+    await create_with_a_time_that_is_delayed_for_days(case)
+    await asyncio.sleep(4)
+    await case.schedule.pause()
+    for step in ("export check", "export finish"):
+        assert "even if you unpause" in str(await Commands(case.source, case.temporal, case.namespace).run(step))
+
+
 async def update_all(server, namespace, shift=timedelta()):
     def set_jitter(it):
         spec = it.description.schedule.spec
@@ -684,6 +703,7 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         updates_around_a_move_drop_no_delayed_time,
         an_import_repeats_no_time_that_new_jitter_would_delay,
         nor_does_an_undo,
+        finish_stops_if_temporal_hides_whether_a_delayed_time_remains,
         an_overdue_time_does_not_wait_for_a_delayed_one,
         an_undo_that_may_not_write_awaits_a_pause_within_its_deadline,
         a_delayed_resumption_keeps_to_a_limit,
@@ -716,6 +736,7 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         an_export_skips_no_time_with_jitter,
         an_export_hands_over_before_it_waits_for_a_delayed_time,
         updates_around_an_export_drop_no_delayed_time,
+        an_export_names_the_delayed_time_of_a_paused_schedule,
         an_import_takes_over_what_an_export_has_left_paused,
         an_export_repeats_no_time_that_temporal_delays_more,
         an_export_does_not_end_while_a_schedule_may_be_created,

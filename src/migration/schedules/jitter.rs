@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use anyhow::bail;
 use proto::temporal::api::common::v1::WorkflowExecution;
 use statemachine::time::{nanos_of_timestamp, HOUR, MILLISECOND, SECOND};
 use tokio::time::sleep;
@@ -29,6 +30,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long Temporal keeps a closed workflow at least.
 const RETENTION_MIN: i64 = HOUR;
 
+/// Whether a schedule takes a delayed time by itself. The others have the time at which it is due.
 pub enum Fate {
     Taken,
     Skipped(i64),
@@ -66,25 +68,53 @@ pub async fn taken_early(server: &Server, id: &str, schedule: &Schedule) -> Resu
 
 /// Like [`before_delayed`], but returns when the delayed time is due if the schedule has passed it already, under an earlier spec.
 pub async fn dealt_with(server: &Server, id: &str, schedule: &Schedule, time: i64) -> Result<i64, Failed> {
-    let (before, info) = (before_delayed(server, id, schedule, time).await?, schedule.info());
+    let before = before_delayed(server, id, schedule, time).await?;
     if let Some(pause) = schedule.pause.filter(|_| schedule.paused_spec.is_some()) {
         // The command that has paused the schedule has found that out.
         return Ok(before.max(pause.taken_until));
     }
-    let updated = time_of(info.update_time);
-    if updated <= before {
-        return Ok(before);
+    Ok(match after_update(server, id, schedule, time).await? {
+        Some(Fate::Skipped(due)) => due,
+        _ => before,
+    })
+}
+
+/// Fails if Temporal does not show whether a schedule has passed the time that jitter is delaying.
+pub async fn require_known(server: &Server, id: &str, schedule: &Schedule) -> anyhow::Result<()> {
+    if server.is_everstep() || schedule.pause.is_some() {
+        return Ok(());
     }
-    let Some(due) = delayed_at(server, id, schedule, time).await? else { return Ok(before) };
+    match after_update(server, id, schedule, schedule.worked_until()).await? {
+        Some(Fate::Unknown(due)) => bail!(
+            "the schedule {id:?} was updated while jitter delays a time, and {server} does not show whether that time has yet to \
+             start: run the command again after {}",
+            rfc3339(due)
+        ),
+        _ => Ok(()),
+    }
+}
+
+/// Finds out what the schedule does with the time that jitter delays at `time`, if it has been updated during that delay.
+async fn after_update(server: &Server, id: &str, schedule: &Schedule, time: i64) -> Result<Option<Fate>, Failed> {
+    let (info, updated) = (schedule.info(), time_of(schedule.info().update_time));
+    if updated < time.saturating_sub(schedule.jitter()) {
+        return Ok(None);
+    }
+    let Some(due) = delayed_at(server, id, schedule, time).await? else { return Ok(None) };
     let nominal = nominal_time(server, id, schedule, due).await?;
-    let has_passed = if updated < nominal {
-        false
-    } else if lists_what_remains(server, id, schedule, due).await? {
-        info.future_action_times.first().is_none_or(|next| nanos_of_timestamp(next) > due)
+    if updated < nominal {
+        return Ok(None);
+    }
+    Ok(Some(if lists_what_remains(server, id, schedule, due).await? {
+        match info.future_action_times.first().is_some_and(|next| nanos_of_timestamp(next) <= due) {
+            true => Fate::Taken,
+            false => Fate::Skipped(due),
+        }
+    } else if has_workflow(server, schedule, nominal).await? {
+        Fate::Skipped(due)
     } else {
-        has_workflow(server, schedule, nominal).await?
-    };
-    Ok(if has_passed { due } else { before })
+        Fate::Unknown(due)
+    }))
 }
 
 /// Returns whether a time that an update has met during its delay is among the future ones, unless Temporal has passed it.

@@ -33,6 +33,7 @@ pub async fn pause(server: &Server, id: &str) -> anyhow::Result<Option<Schedule>
             continue;
         }
         doubts.require_none(id)?;
+        jitter::require_known(server, id, &schedule).await?;
         if schedule.is_paused() {
             return change::restore(server, id, schedule).await;
         }

@@ -98,6 +98,15 @@ pub async fn all(
             report
                 .note(format!("the schedule {id:?} has a running workflow, and {risk} (`finish --overlap-schedules`)"));
         }
+        if schedule.is_paused_by_user() {
+            if let Some(due) = schedules::delayed_at(source, &id, &schedule, now()).await? {
+                let due = crate::rfc3339(due);
+                report.note(format!(
+                    "the schedule {id:?} is paused, and Temporal skips the time that jitter delays until {due} even if you unpause \
+                     it before"
+                ));
+            }
+        }
         if trial.target.is_none() {
             // `finish` does this once it has paused the schedule.
             report_waiting_actions(source, &id, &schedule, report).await?;
