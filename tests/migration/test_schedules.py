@@ -249,7 +249,9 @@ async def finish_stops_if_temporal_hides_whether_a_delayed_time_remains(case):
     for toggle in (case.schedule.pause, case.schedule.unpause):
         await case.schedule.describe()  # Temporal would drop a request that it has not handled before the next.
         await toggle()
-    assert "does not show whether that time has yet to start" in await case.commands.run(*FINISH, code=1)
+    for step in ("import check", "import finish"):
+        (problem,) = (await case.commands.run(step, code=1))["problems"]
+        assert "does not show whether that time has yet to start" in problem["reason"]
     assert not (await case.state()).paused
 
 
@@ -263,6 +265,9 @@ async def an_export_names_the_delayed_time_of_a_paused_schedule(case):
 
 async def update_all(server, namespace, shift=timedelta()):
     def set_jitter(it):
+        # The SDK sends no conflict token, so an update that crosses an action would give it back to the limit.
+        if any(due < datetime.now(UTC) + timedelta(seconds=5) for due in it.description.info.next_action_times):
+            return None
         spec = it.description.schedule.spec
         spec.intervals[0].offset = ((spec.intervals[0].offset or timedelta()) + shift) % spec.intervals[0].every
         spec.start_at += shift
@@ -293,6 +298,18 @@ async def add_jitter_after_a_time(case):
 async def an_import_repeats_no_time_that_new_jitter_would_delay(case):
     due = await add_jitter_after_a_time(case)
     await case.commands.run(*FINISH)
+    await assert_that_each_has_taken_one_action(case, case.target, due)
+
+
+async def nor_does_a_move_between_clusters_while_a_user_pauses_it(case):
+    async def toggle(server, method):
+        client = await Client.connect(server.address, namespace=case.namespace)
+        await asyncio.gather(*(method(client.get_schedule_handle(name)) for name in DELAYED))
+
+    due = await add_jitter_after_a_time(case)
+    await toggle(case.source, sdk.ScheduleHandle.pause)
+    await case.commands.run(*FINISH)
+    await toggle(case.target, sdk.ScheduleHandle.unpause)
     await assert_that_each_has_taken_one_action(case, case.target, due)
 
 
@@ -736,6 +753,7 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         an_export_skips_no_time_with_jitter,
         an_export_hands_over_before_it_waits_for_a_delayed_time,
         updates_around_an_export_drop_no_delayed_time,
+        nor_does_a_move_between_clusters_while_a_user_pauses_it,
         an_export_names_the_delayed_time_of_a_paused_schedule,
         an_import_takes_over_what_an_export_has_left_paused,
         an_export_repeats_no_time_that_temporal_delays_more,

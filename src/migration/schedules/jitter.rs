@@ -6,7 +6,6 @@
 
 use std::time::Duration;
 
-use anyhow::bail;
 use proto::temporal::api::common::v1::WorkflowExecution;
 use statemachine::time::{nanos_of_timestamp, HOUR, MILLISECOND, SECOND};
 use tokio::time::sleep;
@@ -45,6 +44,14 @@ pub struct Delayed {
     pub due: i64,
 }
 
+/// The reason to refuse a schedule until a time is due.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "it was updated while jitter delays a time, and Temporal does not show whether that time has yet to start; wait until {}",
+    rfc3339(*.0)
+)]
+pub struct MayHavePassed(i64);
+
 /// Returns when the time is due that jitter delays at `time`, if there is one.
 pub async fn delayed_at(server: &Server, id: &str, schedule: &Schedule, time: i64) -> Result<Option<i64>, Failed> {
     if schedule.jitter() <= 0 {
@@ -79,17 +86,13 @@ pub async fn dealt_with(server: &Server, id: &str, schedule: &Schedule, time: i6
     })
 }
 
-/// Fails if Temporal does not show whether a schedule has passed the time that jitter is delaying.
+/// Fails with [`MayHavePassed`] if Temporal does not show whether a schedule has passed the time that jitter is delaying.
 pub async fn require_known(server: &Server, id: &str, schedule: &Schedule) -> anyhow::Result<()> {
     if server.is_everstep() || schedule.pause.is_some() {
         return Ok(());
     }
     match after_update(server, id, schedule, schedule.worked_until()).await? {
-        Some(Fate::Unknown(due)) => bail!(
-            "the schedule {id:?} was updated while jitter delays a time, and {server} does not show whether that time has yet to \
-             start: run the command again after {}",
-            rfc3339(due)
-        ),
+        Some(Fate::Unknown(due)) => Err(MayHavePassed(due).into()),
         _ => Ok(()),
     }
 }

@@ -32,7 +32,7 @@ pub use statemachine::schedule::suspend::Pause;
 use statemachine::time::{nanos_of_timestamp, nanos_or_zero, timestamp, MILLISECOND, SECOND};
 
 pub use self::buffer::{has_late_actions, lost_actions, moved_at};
-pub use self::jitter::delayed_at;
+pub use self::jitter::{delayed_at, require_known, taken_early, MayHavePassed};
 use self::note::Steps;
 pub use self::pause::pause;
 use self::remaining::{all_times, before_delayed, overtaken_since, times};

@@ -27,8 +27,11 @@ pub async fn before_delayed(server: &Server, id: &str, schedule: &Schedule, time
 /// another amount, so it could take one again that was due on Temporal.
 pub async fn handled_until(server: &Server, id: &str, schedule: &Schedule) -> Result<Option<i64>, Failed> {
     if server.is_everstep() {
-        // Only a time that Temporal has taken is handled before it is due.
-        return Ok(schedule.pause.filter(|pause| pause.taken_until > pause.time).map(|pause| pause.time));
+        // Only a time that Temporal or an earlier spec has taken is handled before it is due.
+        return Ok(match schedule.pause {
+            Some(pause) => (pause.taken_until > pause.time).then_some(pause.time),
+            None => jitter::taken_early(server, id, schedule).await?.map(|due| due.min(schedule.read_at)),
+        });
     }
     if schedule.jitter() <= 0 {
         return Ok(None);

@@ -98,15 +98,7 @@ pub async fn all(
             report
                 .note(format!("the schedule {id:?} has a running workflow, and {risk} (`finish --overlap-schedules`)"));
         }
-        if schedule.is_paused_by_user() {
-            if let Some(due) = schedules::delayed_at(source, &id, &schedule, now()).await? {
-                let due = crate::rfc3339(due);
-                report.note(format!(
-                    "the schedule {id:?} is paused, and Temporal skips the time that jitter delays until {due} even if you unpause \
-                     it before"
-                ));
-            }
-        }
+        note_skipped_time(source, &id, &schedule, report).await?;
         if trial.target.is_none() {
             // `finish` does this once it has paused the schedule.
             report_waiting_actions(source, &id, &schedule, report).await?;
@@ -124,6 +116,19 @@ pub async fn all(
         reason.into_iter().for_each(|reason| report.problem(Problem::new("schedule", &id, reason)));
     }
     Ok(Tried { wait: WORKERS_TIME + (now() - began) / count.max(1) * in_pause * EXPORT_FACTOR, overlapping })
+}
+
+/// Names the time that jitter delays on a paused schedule. Temporal takes none from before a schedule's creation.
+async fn note_skipped_time(source: &Server, id: &str, schedule: &Schedule, report: &mut Report) -> Result<(), Failed> {
+    if !schedule.is_paused_by_user() || schedules::taken_early(source, id, schedule).await?.is_some() {
+        return Ok(());
+    }
+    if let Some(due) = schedules::delayed_at(source, id, schedule, now()).await?.map(crate::rfc3339) {
+        report.note(format!(
+            "the schedule {id:?} is paused, and Temporal skips the time that jitter delays until {due} even if you unpause it before"
+        ));
+    }
+    Ok(())
 }
 
 /// Reports a schedule whose waiting actions a backfill on Temporal would not bring back as they are.
