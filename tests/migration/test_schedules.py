@@ -131,20 +131,40 @@ async def an_export_skips_no_time_with_jitter(case):
     await case.assert_each_time_has_run_once()
 
 
-async def create_with_one_delayed_time(case, limit=0, is_last=True, has_jitter=True):
+async def create_ahead(case, names, define):
+    """Creates schedules that begin at `case.first`, and returns shortly before. Starts over if a busy server creates one too late."""
+    case.client = await Client.connect(case.source.address, namespace=case.namespace)
+    for lead in (4, 12, 36):
+        case.first = datetime.fromtimestamp(time.time() // 2 * 2 + lead, UTC)
+        handles = [await case.client.create_schedule(name, define(name)) for name in names]
+        described = await asyncio.gather(*(handle.describe() for handle in handles))
+        if max(it.info.created_at for it in described) < case.first - EVERY / 2:
+            await sleep_until(case.first - EVERY)
+            return handles
+        await asyncio.gather(*(handle.delete() for handle in handles))
+    raise AssertionError("the server takes too long to create schedules")
+
+
+async def sleep_until(moment):
+    await asyncio.sleep((moment - datetime.now(UTC)).total_seconds())
+
+
+def from_first(case, every, **options):
+    interval = sdk.ScheduleIntervalSpec(every, timedelta(seconds=case.first.timestamp()) % every)
+    return sdk.ScheduleSpec(intervals=[interval], start_at=case.first, **options)
+
+
+async def create_with_one_delayed_time(case, limit=0, is_last=True, jitter=JITTER):
     """Each schedule's jitter differs between the servers. Returns when all times are due."""
-    client = await Client.connect(case.source.address, namespace=case.namespace)
-    first = datetime.fromtimestamp(time.time() // 2 * 2 + 4, UTC)
-    every = JITTER if is_last else timedelta(days=1)
-    offset = timedelta(seconds=first.timestamp() % every.total_seconds())
-    spec = sdk.ScheduleSpec(intervals=[sdk.ScheduleIntervalSpec(every, offset)], start_at=first)
-    spec.jitter = JITTER if has_jitter else None
-    spec.end_at = first + EVERY if is_last else None
-    for name in DELAYED:
+
+    def define(name):
+        every, end_at = (JITTER, case.first + EVERY) if is_last else (timedelta(days=1), None)
         action = sdk.ScheduleActionStartWorkflow("Job", id=name, task_queue="jobs", run_timeout=EVERY / 2)
         state = sdk.ScheduleState(limited_actions=limit > 0, remaining_actions=limit)
-        await client.create_schedule(name, sdk.Schedule(action, spec, OVERLAP, state))
-    return first + JITTER
+        return sdk.Schedule(action, from_first(case, every, jitter=jitter, end_at=end_at), OVERLAP, state)
+
+    await create_ahead(case, DELAYED, define)
+    return case.first + JITTER
 
 
 async def export(commands):
@@ -154,10 +174,11 @@ async def export(commands):
 
 async def assert_that_each_has_run_once(case, server, due):
     async def have_run():
-        ids = sorted([run.id[0] async for run in target.list_workflows("WorkflowType = 'Job'")])
+        runs = [run.id.split("-", 1) async for run in target.list_workflows("WorkflowType = 'Job'")]
+        ids = sorted(name for name, nominal in runs if datetime.fromisoformat(nominal) > case.first - EVERY)
         return set(ids) == set(DELAYED) and "".join(ids)
 
-    await asyncio.sleep((due + EVERY - datetime.now(UTC)).total_seconds())
+    await sleep_until(due + EVERY)
     target = await Client.connect(server.address, namespace=case.namespace)
     assert await eventually(have_run) == DELAYED
 
@@ -195,11 +216,11 @@ async def a_further_move_repeats_no_time_that_everstep_delays_more(case):
 
 
 async def create_with_a_time_that_is_delayed_for_days(case):
-    case.client, every = await Client.connect(case.source.address, namespace=case.namespace), timedelta(days=1000)
-    interval = sdk.ScheduleIntervalSpec(every, timedelta(seconds=int(time.time() + 3) % every.total_seconds()))
-    action = sdk.ScheduleActionStartWorkflow("Job", id="job", task_queue="jobs")
-    spec = sdk.ScheduleSpec(intervals=[interval], jitter=every)
-    case.schedule = await case.client.create_schedule("job", sdk.Schedule(action, spec))
+    every, action = timedelta(days=1000), sdk.ScheduleActionStartWorkflow("Job", id="job", task_queue="jobs")
+    (case.schedule,) = await create_ahead(
+        case, ["job"], lambda _: sdk.Schedule(action, from_first(case, every, jitter=every))
+    )
+    await sleep_until(case.first + EVERY / 2)
 
 
 async def interrupt_wait(commands, *step):
@@ -211,7 +232,6 @@ async def interrupt_wait(commands, *step):
 
 async def an_export_hands_over_before_it_waits_for_a_delayed_time(case):
     await create_with_a_time_that_is_delayed_for_days(case)
-    await asyncio.sleep(3)
     commands = Commands(case.source, case.temporal, case.namespace)
     report = await commands.run("export finish", code=1)
     assert "serves the namespace" in report["result"] and "jitter delays" in report["problems"][0]["reason"]
@@ -244,7 +264,6 @@ async def a_finish_that_is_given_up_does_not_wait_for_a_delayed_time(case):
 
 async def finish_stops_if_temporal_hides_whether_a_delayed_time_remains(case):
     await create_with_a_time_that_is_delayed_for_days(case)
-    await asyncio.sleep(4)
     await case.schedule.update(lambda it: sdk.ScheduleUpdate(it.description.schedule))
     for toggle in (case.schedule.pause, case.schedule.unpause):
         await case.schedule.describe()  # Temporal would drop a request that it has not handled before the next.
@@ -257,7 +276,6 @@ async def finish_stops_if_temporal_hides_whether_a_delayed_time_remains(case):
 
 async def an_export_names_the_delayed_time_of_a_paused_schedule(case):
     await create_with_a_time_that_is_delayed_for_days(case)
-    await asyncio.sleep(4)
     await case.schedule.pause()
     for step in ("export check", "export finish"):
         assert "even if you unpause" in str(await Commands(case.source, case.temporal, case.namespace).run(step))
@@ -287,9 +305,9 @@ async def assert_that_each_has_taken_one_action(case, server, due):
         assert (await client.get_schedule_handle(name).describe()).schedule.state.remaining_actions == 1
 
 
-async def add_jitter_after_a_time(case):
+async def add_jitter_after_a_time(case, limit=2):
     """Also moves the time, so that its workflow's id does not show that it has started."""
-    due = await create_with_one_delayed_time(case, limit=2, is_last=False, has_jitter=False)
+    due = await create_with_one_delayed_time(case, limit, is_last=False, jitter=None)
     await assert_that_each_has_run_once(case, case.source, due - JITTER)
     await update_all(case.source, case.namespace, shift=timedelta(seconds=-1))
     return due
@@ -310,6 +328,18 @@ async def nor_does_a_move_between_clusters_while_a_user_pauses_it(case):
     await toggle(case.source, sdk.ScheduleHandle.pause)
     await case.commands.run(*FINISH)
     await toggle(case.target, sdk.ScheduleHandle.unpause)
+    await assert_that_each_has_taken_one_action(case, case.target, due)
+
+
+async def nor_does_one_that_finds_no_actions_left(case):
+    def allow_one(it):
+        it.description.schedule.state.remaining_actions = 1
+        return sdk.ScheduleUpdate(it.description.schedule)
+
+    due = await add_jitter_after_a_time(case, limit=1)
+    await case.commands.run(*FINISH)
+    client = await Client.connect(case.target.address, namespace=case.namespace)
+    await asyncio.gather(*(client.get_schedule_handle(name).update(allow_one) for name in DELAYED))
     await assert_that_each_has_taken_one_action(case, case.target, due)
 
 
@@ -754,6 +784,7 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         an_export_hands_over_before_it_waits_for_a_delayed_time,
         updates_around_an_export_drop_no_delayed_time,
         nor_does_a_move_between_clusters_while_a_user_pauses_it,
+        nor_does_one_that_finds_no_actions_left,
         an_export_names_the_delayed_time_of_a_paused_schedule,
         an_import_takes_over_what_an_export_has_left_paused,
         an_export_repeats_no_time_that_temporal_delays_more,

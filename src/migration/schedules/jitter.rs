@@ -62,15 +62,21 @@ pub async fn delayed_at(server: &Server, id: &str, schedule: &Schedule, time: i6
     Ok(all.into_iter().find(|due| *due > time && !later.contains(due)))
 }
 
-/// Returns when the time is due that jitter delays on Everstep, if the source of an import has taken it already. Everstep then does
-/// not list it as a future time.
+/// Returns when the time is due that jitter delays on Everstep, if the source of an import or an earlier spec has taken it already.
+/// Everstep then does not list it as a future time.
 pub async fn taken_early(server: &Server, id: &str, schedule: &Schedule) -> Result<Option<i64>, Failed> {
     if !server.is_everstep() {
         return Ok(None);
     }
     let next = schedule.info().future_action_times.first().map_or(i64::MAX, nanos_of_timestamp);
-    let delayed = delayed_at(server, id, schedule, schedule.worked_until()).await?;
-    Ok(delayed.filter(|due| *due < next && schedule.actions_left() > 0))
+    let Some(due) = delayed_at(server, id, schedule, schedule.worked_until()).await? else { return Ok(None) };
+    if schedule.actions_left() > 0 {
+        return Ok((due < next).then_some(due));
+    }
+    // Without actions it lists no time. Temporal skips one that an update meets then.
+    let nominal = nominal_time(server, id, schedule, due).await?;
+    let is_updated = time_of(schedule.info().update_time) >= nominal;
+    Ok((is_updated || has_workflow(server, schedule, nominal).await?).then_some(due))
 }
 
 /// Like [`before_delayed`], but returns when the delayed time is due if the schedule has passed it already, under an earlier spec.
@@ -88,19 +94,21 @@ pub async fn dealt_with(server: &Server, id: &str, schedule: &Schedule, time: i6
 
 /// Fails with [`MayHavePassed`] if Temporal does not show whether a schedule has passed the time that jitter is delaying.
 pub async fn require_known(server: &Server, id: &str, schedule: &Schedule) -> anyhow::Result<()> {
-    if server.is_everstep() || schedule.pause.is_some() {
+    if schedule.pause.is_some() {
         return Ok(());
     }
-    match after_update(server, id, schedule, schedule.worked_until()).await? {
+    // A paused scheduler lists past times as future ones.
+    let time = if schedule.is_paused() { schedule.read_at } else { schedule.worked_until() };
+    match after_update(server, id, schedule, time).await? {
         Some(Fate::Unknown(due)) => Err(MayHavePassed(due).into()),
         _ => Ok(()),
     }
 }
 
-/// Finds out what the schedule does with the time that jitter delays at `time`, if it has been updated during that delay.
+/// Finds out what Temporal does with the time that jitter delays at `time`, if the schedule was updated during that delay.
 async fn after_update(server: &Server, id: &str, schedule: &Schedule, time: i64) -> Result<Option<Fate>, Failed> {
     let (info, updated) = (schedule.info(), time_of(schedule.info().update_time));
-    if updated < time.saturating_sub(schedule.jitter()) {
+    if server.is_everstep() || updated < time.saturating_sub(schedule.jitter()) {
         return Ok(None);
     }
     let Some(due) = delayed_at(server, id, schedule, time).await? else { return Ok(None) };

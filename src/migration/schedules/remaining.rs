@@ -30,6 +30,7 @@ pub async fn handled_until(server: &Server, id: &str, schedule: &Schedule) -> Re
         // Only a time that Temporal or an earlier spec has taken is handled before it is due.
         return Ok(match schedule.pause {
             Some(pause) => (pause.taken_until > pause.time).then_some(pause.time),
+            None if schedule.info().buffer_size > 0 => None,
             None => jitter::taken_early(server, id, schedule).await?.map(|due| due.min(schedule.read_at)),
         });
     }
