@@ -132,7 +132,7 @@ async def an_export_skips_no_time_with_jitter(case):
 
 
 async def create_ahead(case, names, define):
-    """Creates schedules that begin at `case.first`, and returns shortly before. Starts over if a busy server creates one too late."""
+    """Creates schedules that begin at `case.first`, and returns shortly before. Starts over if one came too late."""
     case.client = await Client.connect(case.source.address, namespace=case.namespace)
     for lead in (4, 12, 36):
         case.first = datetime.fromtimestamp(time.time() // 2 * 2 + lead, UTC)
@@ -272,6 +272,18 @@ async def finish_stops_if_temporal_hides_whether_a_delayed_time_remains(case):
         (problem,) = (await case.commands.run(step, code=1))["problems"]
         assert "does not show whether that time has yet to start" in problem["reason"]
     assert not (await case.state()).paused
+
+
+async def that_refusal_ends_when_the_time_is_due(case):
+    """A paused scheduler goes on listing the time as a future one."""
+    due = await create_with_one_delayed_time(case, is_last=False)
+    await asyncio.sleep(4)
+    await update_all(case.source, case.namespace)
+    for schedule in map(case.client.get_schedule_handle, DELAYED):
+        await schedule.describe()
+        await schedule.pause()
+    await sleep_until(due)
+    await case.commands.run(*FINISH)
 
 
 async def an_export_names_the_delayed_time_of_a_paused_schedule(case):
@@ -751,6 +763,7 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         an_import_repeats_no_time_that_new_jitter_would_delay,
         nor_does_an_undo,
         finish_stops_if_temporal_hides_whether_a_delayed_time_remains,
+        that_refusal_ends_when_the_time_is_due,
         an_overdue_time_does_not_wait_for_a_delayed_one,
         an_undo_that_may_not_write_awaits_a_pause_within_its_deadline,
         a_delayed_resumption_keeps_to_a_limit,
