@@ -29,6 +29,7 @@ FINISH, UNDO = ["import finish"], ["import undo", "--yes"]
 DELAYED = "abcdefghijklmnop"
 LAGGING = ["a", "b", "c", "d"]
 TRUST = "--trust-deadlines"
+CHANGED = "a user has changed its spec, overlap policy or limit"
 FIRST_PATCH, LAST_PATCH = b"Being resumed", b"Resumed by everstep"
 
 
@@ -635,16 +636,66 @@ async def verify_doubts_a_backfilled_time_that_starts_on_both_sides(case):
     assert "has started this waiting time" in str(await case.commands.run("import verify", code=1))
 
 
-async def a_new_spec_during_the_pause_is_named(case):
-    def shift(it):
-        it.description.schedule.spec.intervals[0].offset = timedelta(seconds=1)
+async def edit(case, part, **values):
+    def apply(it):
+        vars(part(it.description.schedule)).update(values)
         return sdk.ScheduleUpdate(it.description.schedule)
 
-    await case.pause()
-    await case.schedule.update(shift)
-    assert "a user has changed its spec" in await case.commands.run(*UNDO, code=1)
+    await case.schedule.update(apply)
+    await case.schedule.describe()  # Temporal would drop an update that it has not handled before the next.
+
+
+async def set_offset(case, seconds):
+    await edit(case, lambda it: it.spec.intervals[0], offset=timedelta(seconds=seconds))
+
+
+async def assert_that_a_change_is_named_once(case, step):
+    assert CHANGED in await case.commands.run(*step, code=1)
     assert not (await case.state()).paused
-    await case.commands.run(*UNDO)
+    await case.commands.run(*step)
+
+
+async def a_new_spec_during_the_pause_is_named(case):
+    await case.pause()
+    await set_offset(case, 1)
+    await assert_that_a_change_is_named_once(case, UNDO)
+
+
+async def so_is_one_that_was_changed_back(case):
+    await case.pause()
+    await set_offset(case, 1)
+    await set_offset(case, 0)
+    await assert_that_a_change_is_named_once(case, UNDO)
+
+
+async def so_is_one_between_the_requests_of_undo(case):
+    await case.pause()
+    async with case.killed(UNDO, "PatchSchedule", FIRST_PATCH):
+        pass
+    await set_offset(case, 1)
+    await assert_that_a_change_is_named_once(case, UNDO)
+
+
+async def so_is_one_during_the_pause_of_an_export(case):
+    await interrupt_export(case, FIRST_PATCH)
+    await set_offset(case, 1)
+    await assert_that_a_change_is_named_once(case, ["export finish"])
+
+
+async def a_new_limit_during_the_pause_stops_finish(case):
+    await case.pause(limit=1000)
+    await edit(case, lambda it: it.state, remaining_actions=2000)
+    finish = await case.commands.start(*FINISH)
+    report, errors = await finish.communicate()
+    assert finish.returncode == 1 and CHANGED.encode() in report and b"skips the times of its pause" in errors
+    assert not (await case.state()).paused
+
+
+async def a_new_action_during_the_pause_of_an_export_skips_no_time(case):
+    await interrupt_export(case, FIRST_PATCH)
+    await edit(case, lambda it: it.action, task_queue="new")
+    await case.commands.run("export finish")
+    await case.assert_each_time_has_run_once()
 
 
 async def a_stale_update_is_named_and_repeats_no_time(case):
@@ -703,14 +754,9 @@ async def a_users_pause_outlasts_a_repeated_request(case):
 
 
 async def a_users_update_outlasts_the_count_of_missed_times(case):
-    def rename(it):
-        it.description.schedule.action.workflow = "New"
-        return sdk.ScheduleUpdate(it.description.schedule)
-
     await case.pause(limit=1000)
     async with case.stalled(UNDO, "UpdateSchedule") as (relay, undo):
-        await case.schedule.update(rename)
-        await case.schedule.describe()  # Temporal would drop an update that it has not handled before the next.
+        await edit(case, lambda it: it.action, workflow="New")
         relay.is_released.set()
         await undo.communicate()
     updated = (await case.schedule.describe()).schedule
@@ -784,6 +830,9 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         verify_names_what_a_schedule_has_started_after_the_hand_over,
         verify_doubts_a_backfilled_time_that_starts_on_both_sides,
         a_new_spec_during_the_pause_is_named,
+        so_is_one_that_was_changed_back,
+        so_is_one_between_the_requests_of_undo,
+        a_new_limit_during_the_pause_stops_finish,
         a_stale_update_is_named_and_repeats_no_time,
         a_backfill_in_progress_is_refused,
         a_users_pause_that_crosses_finish_moves_along,
@@ -804,6 +853,8 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         an_export_does_not_end_while_a_schedule_may_be_created,
         an_export_does_not_bring_back_a_schedule_that_has_run_at_the_target,
         an_export_names_the_times_that_a_users_unpause_has_skipped,
+        so_is_one_during_the_pause_of_an_export,
+        a_new_action_during_the_pause_of_an_export_skips_no_time,
         a_backfill_in_progress_is_refused,
     ]
 

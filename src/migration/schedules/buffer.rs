@@ -8,7 +8,7 @@ use statemachine::schedule::import::continues_after;
 use statemachine::time::{MILLISECOND, SECOND};
 use tokio::time::sleep;
 
-use super::{all_times, describe, overtaken_since, scheduler, times, Schedule, Span, LAG_MAX};
+use super::{all_times, describe, overtaken_since, scheduler, times, timing, Schedule, Span, LAG_MAX};
 use crate::report::Problem;
 use crate::server::Failed;
 use crate::{now, time_of, Server};
@@ -58,10 +58,10 @@ pub async fn may_have_dropped(server: &Server, id: &str, schedule: &Schedule, pa
 pub async fn lost_actions(server: &Server, id: &str, schedule: &Schedule) -> Result<Option<Problem>, Failed> {
     let reason = match difference(server, id, schedule).await? {
         Some(how) => {
-            format!("{how}; let it catch up, or it moves with all times since its last action or update instead")
+            format!("{how}; let it catch up, or with --leave-refused it moves with all times since its last action or update instead")
         }
         None if is_backfilling(server, id, schedule).await? => {
-            "a backfill is in progress; let it end, or it moves without the rest".into()
+            "a backfill is in progress; let it end, or with --leave-refused it moves without the rest".into()
         }
         None => return Ok(None),
     };
@@ -96,8 +96,8 @@ async fn is_backfilling(server: &Server, id: &str, schedule: &Schedule) -> Resul
 
 async fn difference(server: &Server, id: &str, schedule: &Schedule) -> Result<Option<String>, Failed> {
     let (info, policy) = (schedule.info(), schedule.policies().overlap_policy());
-    if schedule.has_new_spec() {
-        return Ok(Some("its spec was changed during the pause of an interrupted `finish`".into()));
+    if schedule.pause.is_some() && timing::was_changed(server, id, schedule).await? {
+        return Ok(Some(format!("a user has {} during a migration's pause", timing::CHANGED)));
     }
     if schedule.hides_buffer(server) && scheduler::may_have_other_actions(server, id, &info, policy).await? {
         return Ok(Some("actions may wait that were triggered, backfilled or due before it was last changed".into()));

@@ -82,7 +82,7 @@ pub async fn taken_early(server: &Server, id: &str, schedule: &Schedule) -> Resu
 /// Like [`before_delayed`], but returns when the delayed time is due if the schedule has passed it already, under an earlier spec.
 pub async fn dealt_with(server: &Server, id: &str, schedule: &Schedule, time: i64) -> Result<i64, Failed> {
     let before = before_delayed(server, id, schedule, time).await?;
-    if let Some(pause) = schedule.pause.filter(|_| schedule.paused_spec.is_some()) {
+    if let Some(pause) = schedule.pause.filter(|_| schedule.noted_timing.is_some()) {
         // The command that has paused the schedule has found that out.
         return Ok(before.max(pause.taken_until));
     }

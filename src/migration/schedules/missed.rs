@@ -6,7 +6,7 @@ use proto::temporal::api::schedule::v1::ScheduleInfo;
 
 use super::jitter::{self, Fate};
 use super::requests::Requests;
-use super::{before_delayed, buffer, overtaken_since, scheduler, times, Pause, Schedule, Span, LAG_MAX};
+use super::{before_delayed, buffer, overtaken_since, scheduler, times, timing, Pause, Schedule, Span, LAG_MAX};
 use crate::server::{Failed, Server};
 use crate::{now, rfc3339, time_of};
 
@@ -68,8 +68,8 @@ pub async fn in_pause(
         let (from, to) = (after.max(from.saturating_sub(schedule.jitter())), to.min(until));
         is_backfilled = is_backfilled || from < to && !times(server, id, from, to).await?.is_empty();
     }
-    let change = if schedule.has_new_spec() {
-        "changed its spec"
+    let change = if timing::was_changed(server, id, schedule).await? {
+        timing::CHANGED
     } else if is_backfilled {
         "backfilled it"
     } else if are_pushed_out {
@@ -92,6 +92,13 @@ pub async fn since(
     after: i64,
     doubts: &mut Doubts,
 ) -> Result<Option<(Span, usize)>, Failed> {
+    if timing::was_changed(server, id, schedule).await? {
+        let (after, change) = (rfc3339(after), timing::CHANGED);
+        doubts.add(format!(
+            "the schedule {id:?} may skip a time around {after}, because a user has {change} since: {BACKFILL}"
+        ));
+        return Ok(None);
+    }
     let from = before_delayed(server, id, schedule, after).await?;
     let latest = now().saturating_add(schedule.jitter()).saturating_add(LAG_MAX);
     let Some(&first) = times(server, id, from, latest).await?.first() else { return Ok(None) };

@@ -13,6 +13,7 @@ mod resume;
 mod resume_all;
 mod scheduler;
 mod taken_over;
+mod timing;
 
 use std::collections::BTreeSet;
 use std::future::ready;
@@ -27,7 +28,6 @@ use proto::temporal::api::workflow::v1::{NewWorkflowExecutionInfo, WorkflowExecu
 use proto::temporal::api::workflowservice::v1::{
     DescribeScheduleRequest, DescribeScheduleResponse, ListSchedulesRequest,
 };
-use proto::Message;
 pub use statemachine::schedule::suspend::Pause;
 use statemachine::time::{nanos_of_timestamp, nanos_or_zero, timestamp, MILLISECOND, SECOND};
 
@@ -39,6 +39,7 @@ use self::remaining::{all_times, before_delayed, overtaken_since, times};
 pub use self::remaining::{handled_until, remains_after};
 pub use self::resume_all::{resume_all, Resumed, Wait};
 pub use self::scheduler::{is_chasm, last_outcome};
+use self::timing::Timing;
 use super::report::{Problem, Report};
 use super::server::{Failed, Server};
 use super::{now, runs, time_of};
@@ -60,7 +61,7 @@ pub struct Schedule {
     pub pause: Option<Pause>,
     resumed_after: Option<i64>,
     counted_until: Option<i64>,
-    paused_spec: Option<u32>,
+    noted_timing: Option<Timing>,
     /// The state with the migration's changes.
     stored: ScheduleState,
     /// When the description was asked for.
@@ -70,9 +71,9 @@ pub struct Schedule {
 impl Schedule {
     fn new(mut described: DescribeScheduleResponse, read_at: i64) -> Self {
         let state = described.schedule.get_or_insert_default().state.get_or_insert_default();
-        let (Steps { pause, resumed_after, counted_until, spec: paused_spec }, own) = Steps::parse(state);
+        let (Steps { pause, resumed_after, counted_until, timing: noted_timing }, own) = Steps::parse(state);
         let stored = std::mem::replace(state, own);
-        Self { described, pause, resumed_after, counted_until, paused_spec, stored, read_at }
+        Self { described, pause, resumed_after, counted_until, noted_timing, stored, read_at }
     }
 
     /// Returns whether a command has begun to resume the schedule, and has not made up for all its times yet.
@@ -85,16 +86,8 @@ impl Schedule {
         self.pause.is_some() || self.is_resuming()
     }
 
-    fn spec_digest(&self) -> u32 {
-        let spec = self.described.schedule.as_ref().and_then(|schedule| schedule.spec.clone()).unwrap_or_default();
-        blake3::hash(&spec.encode_to_vec()).as_bytes().first_chunk().map_or(0, |first| u32::from_be_bytes(*first))
-    }
-
-    /// Returns whether a user has changed the spec during a migration's pause, so that the times of the pause are unknown.
-    fn has_new_spec(&self) -> bool {
-        let is_updated =
-            self.pause.is_some_and(|pause| time_of(self.info().update_time) > pause.taken_until.min(pause.time));
-        is_updated && self.paused_spec.is_some_and(|spec| spec != self.spec_digest())
+    fn timing(&self) -> Timing {
+        Timing::of(&self.described.schedule.clone().unwrap_or_default())
     }
 
     pub fn is_paused_by_user(&self) -> bool {

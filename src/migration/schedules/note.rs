@@ -6,6 +6,7 @@ use statemachine::schedule::suspend::{Pause, NOTE_SEPARATOR};
 use statemachine::schedule::NOTES_BYTES_MAX;
 use statemachine::text::truncate;
 
+use super::Timing;
 use crate::{parse_rfc3339, rfc3339};
 
 const RESUMED: &str = "Being resumed by everstep, which has made up for the times until ";
@@ -19,8 +20,8 @@ pub struct Steps {
     pub resumed_after: Option<i64>,
     /// The missed times until this one are deducted from the remaining actions, but not backfilled yet.
     pub counted_until: Option<i64>,
-    /// A digest of the spec that the schedule had when it was paused.
-    pub spec: Option<u32>,
+    /// The timing that the schedule had at this step.
+    pub timing: Option<Timing>,
 }
 
 impl Steps {
@@ -32,15 +33,15 @@ impl Steps {
         };
         let Some((pause, resumed_after, rest)) = outer else { return (Self::default(), state.clone()) };
         let (counted_until, rest) = unwrap(COUNTED, rest).map_or((None, rest), |(until, rest)| (Some(until), rest));
-        let digest = rest.strip_prefix(SPEC).and_then(|rest| rest.split_once(NOTE_SEPARATOR));
-        let (spec, notes) =
-            digest.and_then(|(spec, rest)| Some((Some(spec.parse().ok()?), rest))).unwrap_or((None, rest));
+        let noted = rest.strip_prefix(SPEC).and_then(|rest| rest.split_once(NOTE_SEPARATOR));
+        let (timing, notes) =
+            noted.and_then(|(timing, rest)| Some((Some(Timing::parse(timing)?), rest))).unwrap_or((None, rest));
         let own = ScheduleState { paused: false, notes: notes.into(), ..state.clone() };
-        (Self { pause, resumed_after, counted_until, spec }, own)
+        (Self { pause, resumed_after, counted_until, timing }, own)
     }
 
     pub fn note(self, own: &str) -> String {
-        let note = self.spec.map_or_else(|| own.into(), |spec| format!("{SPEC}{spec}{NOTE_SEPARATOR}{own}"));
+        let note = self.timing.map_or_else(|| own.into(), |timing| format!("{SPEC}{timing}{NOTE_SEPARATOR}{own}"));
         let note = wrap(RESUMED, self.resumed_after, wrap(COUNTED, self.counted_until, note));
         self.pause.map_or_else(|| truncate(&note, NOTES_BYTES_MAX).into(), |pause| pause.note(&note))
     }
@@ -62,8 +63,10 @@ mod tests {
     #[test]
     fn the_note_holds_each_step_and_the_schedules_own_note() {
         let state = |paused, notes: &str| ScheduleState { paused, notes: notes.into(), ..Default::default() };
-        let paused = Steps { pause: Some(Pause { taken_until: 1, time: 2 }), spec: Some(5), ..Default::default() };
-        let resumed = Steps { resumed_after: Some(3), ..Default::default() };
+        let timing = |limit| Some(Timing { digest: 5, limit });
+        let paused =
+            Steps { pause: Some(Pause { taken_until: 1, time: 2 }), timing: timing(None), ..Default::default() };
+        let resumed = Steps { resumed_after: Some(3), timing: timing(Some(6)), ..Default::default() };
         for (steps, counted_until) in [(paused, None), (paused, Some(4)), (resumed, None), (resumed, Some(4))] {
             let steps = Steps { counted_until, ..steps };
             let stored = state(steps.pause.is_some(), &steps.note("ask Zoë"));

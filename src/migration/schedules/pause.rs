@@ -47,8 +47,8 @@ pub async fn pause(server: &Server, id: &str) -> anyhow::Result<Option<Schedule>
             server.find(SuspendScheduleRequest { namespace, schedule_id, taken_until }).await?;
             describe(server, id).await?
         } else {
-            let (pause, spec) = (Some(Pause { taken_until, time: now() }), Some(schedule.spec_digest()));
-            let pause = Steps { pause, spec, ..Default::default() }.note(&schedule.state().notes);
+            let (pause, timing) = (Some(Pause { taken_until, time: now() }), Some(schedule.timing()));
+            let pause = Steps { pause, timing, ..Default::default() }.note(&schedule.state().notes);
             change::patch(server, id, &schedule, SchedulePatch { pause, ..Default::default() }).await?
         };
         if paused.as_ref().is_none_or(Schedule::is_paused) {

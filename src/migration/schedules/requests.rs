@@ -11,7 +11,7 @@ use proto::temporal::api::schedule::v1::{Schedule as Definition, SchedulePatch, 
 use proto::temporal::api::workflowservice::v1::GetWorkflowExecutionHistoryReverseRequest;
 use proto::temporal::server::api::adminservice::v1::{FullUpdateRequest, StartScheduleArgs};
 
-use super::{scheduler, Pause, Span, LAG_MAX};
+use super::{scheduler, Pause, Span, Timing, LAG_MAX};
 use crate::server::{Failed, Server};
 use crate::time_of;
 
@@ -25,6 +25,8 @@ pub struct Request {
     pub is_update: bool,
     /// The state that it sets.
     pub state: Option<ScheduleState>,
+    /// That of an update, or of the schedule that an export has created.
+    pub timing: Option<Timing>,
     /// The requests of one workflow task have the same number.
     task: usize,
 }
@@ -36,13 +38,15 @@ impl Request {
         if let Some(Attributes::WorkflowExecutionStartedEventAttributes(start)) = &event.attributes {
             // An export creates its schedules as paused by the migration.
             let created = scheduler::decode::<StartScheduleArgs>(start.input.as_ref());
-            let state = state_of(created.filter(|_| start.identity == MIGRATION_CLIENT)?.schedule);
+            let definition = created.filter(|_| start.identity == MIGRATION_CLIENT)?.schedule;
+            let (timing, state) = (definition.as_ref().map(Timing::of), state_of(definition));
             let (identity, patch) = (start.identity.clone(), SchedulePatch::default());
-            return Some(Self { time, identity, patch, is_update: true, state, task });
+            return Some(Self { time, identity, patch, is_update: true, state, timing, task });
         }
         let (_, signal, patch) = scheduler::request(event)?;
         let update = scheduler::decode::<FullUpdateRequest>(signal.input.as_ref());
         let (identity, is_update) = (signal.identity.clone(), update.is_some());
+        let timing = update.as_ref().and_then(|update| update.schedule.as_ref()).map(Timing::of);
         let set = |paused, notes: &str| Some(ScheduleState { paused, notes: notes.into(), ..Default::default() });
         let state = match update {
             Some(update) => state_of(update.schedule),
@@ -51,10 +55,10 @@ impl Request {
             None if patch.pause.is_empty() => None,
             None => set(true, &patch.pause),
         };
-        Some(Self { time, identity, patch, is_update, state, task })
+        Some(Self { time, identity, patch, is_update, state, timing, task })
     }
 
-    fn is_own(&self) -> bool {
+    pub fn is_own(&self) -> bool {
         self.identity == MIGRATION_CLIENT
     }
 }
@@ -70,14 +74,18 @@ impl Requests {
         Ok(all.add_run(server, id, String::new(), is_enough).await?.map(|_| all))
     }
 
-    /// Reads back to the migration's latest request. That can be in an earlier run if its command was interrupted. Returns
-    /// `None` if the history cannot be read that far.
-    pub async fn until_own(server: &Server, id: &str) -> Result<Option<Self>, Failed> {
+    /// Reads back to the latest request that is wanted. Returns `None` if the history cannot be read that far.
+    pub async fn until(
+        server: &Server,
+        id: &str,
+        is_wanted: impl Fn(&Request) -> bool + Copy,
+        in_earlier_runs: bool,
+    ) -> Result<Option<Self>, Failed> {
         let (mut all, mut run_id) = (Self::default(), String::new());
         for _ in 0..scheduler::RUNS_MAX {
-            match all.add_run(server, id, run_id, |all, _| all.last_own().is_some()).await? {
+            match all.add_run(server, id, run_id, |all, _| all.last(is_wanted).is_some()).await? {
                 None => break,
-                Some(earlier) if earlier.is_empty() || !server.was_interrupted() => return Ok(Some(all)),
+                Some(earlier) if earlier.is_empty() || !in_earlier_runs => return Ok(Some(all)),
                 Some(earlier) => run_id = earlier,
             }
         }
@@ -123,9 +131,9 @@ impl Requests {
         }
     }
 
-    /// Returns the migration's latest request, and those that have followed it.
-    pub fn last_own(&self) -> Option<(&Request, &[Request])> {
-        let at = self.0.iter().position(Request::is_own)?;
+    /// Returns the latest request that is wanted, and those that have followed it.
+    pub fn last(&self, is_wanted: impl Fn(&Request) -> bool) -> Option<(&Request, &[Request])> {
+        let at = self.0.iter().position(is_wanted)?;
         Some((&self.0[at], &self.0[..at]))
     }
 

@@ -18,7 +18,9 @@ use super::jitter::Delayed;
 use super::missed::{self, Doubts};
 use super::note::Steps;
 use super::requests::Requests;
-use super::{all_times, change, describe, jitter, scheduler, taken_over, times, Pause, Schedule, Span, STEPS_MAX};
+use super::{
+    all_times, change, describe, jitter, scheduler, taken_over, times, Pause, Schedule, Span, Timing, STEPS_MAX,
+};
 use crate::now;
 use crate::server::{Failed, Server};
 
@@ -132,14 +134,14 @@ async fn make_up(
     let (state, until) = (schedule.state(), schedule.counted_until.or(spans.last().map(|(_, until)| *until)));
     if state.limited_actions && schedule.counted_until.is_none() {
         if let Some((count, counted_until)) = count(server, id, schedule, &spans, left).await? {
+            let remaining_actions = state.remaining_actions - count;
             let steps = Steps {
                 pause: schedule.pause,
                 resumed_after: schedule.resumed_after,
                 counted_until: Some(counted_until),
-                spec: schedule.paused_spec,
+                timing: Some(Timing { limit: Some(remaining_actions), ..schedule.timing() }),
             };
-            let (notes, remaining_actions) = (steps.note(&state.notes), state.remaining_actions - count);
-            let state = ScheduleState { notes, remaining_actions, ..schedule.stored.clone() };
+            let state = ScheduleState { notes: steps.note(&state.notes), remaining_actions, ..schedule.stored.clone() };
             return change::update(server, id, schedule, state).await;
         }
         spans.retain(|_| left > 0);
@@ -155,9 +157,11 @@ async fn make_up(
     let mut patch = SchedulePatch { backfill_request: backfills.collect(), ..Default::default() };
     if let Some((pause, taken_until)) = goes_on.zip(until) {
         let pause = Some(Pause { taken_until, ..pause });
-        patch.pause = Steps { pause, spec: schedule.paused_spec, ..Default::default() }.note(&state.notes);
+        patch.pause = Steps { pause, timing: Some(schedule.timing()), ..Default::default() }.note(&state.notes);
     } else {
-        let note = Steps { resumed_after: schedule.pause.and(until), ..Default::default() }.note(&state.notes);
+        let resumed_after = schedule.pause.and(until);
+        let timing = resumed_after.map(|_| schedule.timing());
+        let note = Steps { resumed_after, timing, ..Default::default() }.note(&state.notes);
         patch.unpause = if note.is_empty() { "Resumed by everstep".into() } else { note };
     }
     change::patch(server, id, schedule, patch).await

@@ -4,8 +4,8 @@
 
 use super::missed::{Doubts, BACKFILL};
 use super::note::Steps;
-use super::requests::Requests;
-use super::{change, jitter, scheduler, times, Schedule, LAG_MAX};
+use super::requests::{Request, Requests};
+use super::{change, jitter, scheduler, times, timing, Schedule, LAG_MAX};
 use crate::rfc3339;
 use crate::server::Server;
 
@@ -21,7 +21,8 @@ pub async fn name(
     if server.is_everstep() {
         return Ok(None);
     }
-    let Some(requests) = Requests::until_own(server, id).await? else {
+    // The migration's latest request can be in an earlier run of the scheduler if its command was interrupted.
+    let Some(requests) = Requests::until(server, id, Request::is_own, server.was_interrupted()).await? else {
         let may_be = server.was_interrupted() && !had_note && !schedule.state().paused;
         if may_be && !scheduler::is_chasm(server, id).await? {
             doubts.add(format!(
@@ -30,7 +31,7 @@ pub async fn name(
         }
         return Ok(None);
     };
-    let Some((own, later)) = requests.last_own() else { return Ok(None) };
+    let Some((own, later)) = requests.last(Request::is_own) else { return Ok(None) };
     let steps = own.state.as_ref().map(|state| Steps::parse(state).0).unwrap_or_default();
     let of_user = later.iter().find(|request| request.state.is_some());
     let (after, until) = match (steps.pause, steps.resumed_after) {
@@ -46,11 +47,9 @@ pub async fn name(
     // Temporal may also drop a time that jitter was delaying then.
     let until = jitter::delayed_at(server, id, schedule, until).await?.unwrap_or(until);
     let is_counted = steps.counted_until.is_some();
-    // An update may have replaced the spec that had those times.
-    let has_new_spec = steps.pause.is_some()
-        && steps.spec != Some(schedule.spec_digest())
-        && later.iter().any(|request| request.is_update);
-    if !is_counted && !has_new_spec {
+    // An update may have replaced the spec that had those times, or the limit that allowed them.
+    let is_changed = timing::is_changed_by(later, steps.timing.or(own.timing));
+    if !is_counted && !is_changed {
         let missed = times(server, id, after, until + LAG_MAX).await?;
         if schedule.remaining_actions() == 0 || missed.into_iter().all(|time| schedule.has_started(time)) {
             return Ok(None);

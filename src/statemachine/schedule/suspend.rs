@@ -79,10 +79,10 @@ pub(super) fn end(ctx: &Context<'_, '_>, schedule: &mut Schedule) -> Option<Susp
 }
 
 /// Follows a user's update of a schedule that was suspended with `note`. One that only passes this state on ends nothing.
-pub(super) fn update(ctx: &Context<'_, '_>, schedule: &mut Schedule, note: &str, has_new_spec: bool) -> Decided<()> {
-    if has_new_spec {
-        let why =
-            "an export has paused the schedule, which has yet to take the times of its present spec: unpause it first";
+pub(super) fn update(ctx: &Context<'_, '_>, schedule: &mut Schedule, note: &str, has_other_times: bool) -> Decided<()> {
+    if has_other_times {
+        let why = "an export has paused the schedule, which has yet to take its times by the present spec, overlap policy and \
+                   limit: unpause it first";
         return Err(Reject::failed_precondition(why).into());
     }
     if !schedule.is_paused() || schedule.state().notes != note {

@@ -1,5 +1,7 @@
 //! Replaces the definition of a schedule.
 
+use proto::temporal::api::enums::v1::ScheduleOverlapPolicy as Policy;
+
 use super::{advance, create, due, suspend, Schedule};
 use crate::op::{answer, Done};
 use crate::reject::Decided;
@@ -18,7 +20,7 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: checked::UpdateSchedule<'_>) -> Dec
     }
     due::take(ctx, &mut schedule)?;
     let (spec, acted, was_paused) = (schedule.spec(), schedule.may_act(), schedule.is_paused());
-    let suspended_note = schedule.row.suspension.is_some().then(|| schedule.state().notes.clone());
+    let suspended = schedule.row.suspension.is_some().then(|| (schedule.state().notes.clone(), bounds(&mut schedule)));
     schedule.row.schedule = Some(create::with_defaults(ctx, request.schedule.clone()));
     if request.search_attributes.is_some() {
         schedule.row.search_attributes.clone_from(&request.search_attributes);
@@ -27,8 +29,9 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: checked::UpdateSchedule<'_>) -> Dec
         schedule.row.memo.clone_from(&request.memo);
     }
     let has_new_spec = schedule.spec() != spec;
-    if let Some(note) = suspended_note {
-        suspend::update(ctx, &mut schedule, &note, has_new_spec)?;
+    if let Some((note, earlier)) = suspended {
+        let has_other_times = has_new_spec || bounds(&mut schedule) != earlier;
+        suspend::update(ctx, &mut schedule, &note, has_other_times)?;
     } else {
         if schedule.is_paused() && !was_paused {
             due::end_backfills(ctx, &mut schedule);
@@ -46,4 +49,10 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: checked::UpdateSchedule<'_>) -> Dec
     schedule.write_visible(ctx)?;
     advance::advance(ctx, schedule)?;
     Ok(answer::Kind::Done(Done {}))
+}
+
+/// Returns the overlap policy and the limit of actions, which decide whether a due time starts a workflow.
+fn bounds(schedule: &mut Schedule) -> (Policy, Option<i64>) {
+    let (policy, state) = (schedule.resolved(Policy::Unspecified), schedule.state());
+    (policy, state.limited_actions.then_some(state.remaining_actions))
 }
