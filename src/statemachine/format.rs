@@ -270,6 +270,8 @@ rules! {
     SuspendedSchedules since V4;
     /// An imported schedule can go on after a nominal time, because Temporal's jitter delays a time by another amount.
     ImportsNominalTimes since V4;
+    /// An imported schedule's conflict token follows that of its source.
+    ImportsConflictTokens since V4;
     /// The event of a continue-as-new has the backoff that the workflow asked for, even if the next run waits longer, as on Temporal.
     ContinuedEventHasAskedBackoff since V4;
     /// A retry and a cron run keep `run_gap_min`, like a continue-as-new and as on Temporal.

@@ -49,6 +49,16 @@ pub async fn pass<T>(
     if POLLS.contains(&method) && namespace.migration.is_none_or(|migration| migration.stage() != Stage::HistoryFiles) {
         return Ok(namespace);
     }
+    // SDKs write back what they have read. After a wait, that would be the state of an earlier copy, or the migration's pause.
+    let is_moving =
+        namespace.migration.is_some_and(|migration| matches!(migration.stage(), Stage::Copying | Stage::Sealed));
+    if method == "UpdateSchedule" && is_moving && call.client_name != MIGRATION_CLIENT {
+        let why = format!(
+            "the namespace {:?} is closed by a migration: read the schedule again once it is open",
+            name_of(&namespace)
+        );
+        return Err(Reject::failed_precondition(why).into());
+    }
     let namespace = await_import(frontend, call, namespace).await?;
     let name = name_of(&namespace);
     match namespace.migration.map(|migration| migration.stage()) {

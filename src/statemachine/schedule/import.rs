@@ -30,6 +30,8 @@ pub fn put(ctx: &mut Context<'_, '_>, namespace: &NamespaceMetadata, op: &PutSch
     let may_overlap = definition.policies.is_some_and(|policies| policies.overlap_policy() == Policy::AllowAll);
     let actions = actions(&info, may_overlap)?;
     let handled = (ctx.has(Rule::ImportsNominalTimes) && op.handled > 0).then(|| op.handled.min(ctx.now));
+    // No token of the source or of an earlier copy may fit the schedule later.
+    let earlier_token = sequence_number(&described.conflict_token).filter(|_| ctx.has(Rule::ImportsConflictTokens));
     let row = Row {
         handled: handled.unwrap_or_default(),
         namespace: Some(NamespaceMetadata { search_attributes: Default::default(), ..namespace.clone() }),
@@ -38,7 +40,7 @@ pub fn put(ctx: &mut Context<'_, '_>, namespace: &NamespaceMetadata, op: &PutSch
         schedule: Some(definition),
         memo: described.memo,
         search_attributes: described.search_attributes,
-        conflict_token: 1,
+        conflict_token: count(earlier_token.and_then(|token| token.try_into().ok()).unwrap_or(0)) + 1,
         create_time: time(info.create_time),
         update_time: time(info.update_time),
         last_event_time: ctx.now,
@@ -58,6 +60,12 @@ pub fn put(ctx: &mut Context<'_, '_>, namespace: &NamespaceMetadata, op: &PutSch
     schedule.write_visible(ctx)?;
     schedule.store(ctx, 0);
     Ok(())
+}
+
+/// Reads a conflict token. It is a counter, whose byte order depends on the kind of Temporal's scheduler.
+pub fn sequence_number(token: &[u8]) -> Option<u64> {
+    let token = token.try_into().ok()?;
+    Some(u64::from_be_bytes(token).min(u64::from_le_bytes(token)))
 }
 
 /// Returns the time after which a schedule's due times remain to be taken, given that it was working until

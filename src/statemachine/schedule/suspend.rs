@@ -10,7 +10,7 @@ use proto::everstep::schedule::v1::Suspension;
 use super::{advance, due, Schedule, NOTES_BYTES_MAX};
 use crate::op::{answer, Done};
 use crate::reject::Decided;
-use crate::{checked, text, Context, Reject};
+use crate::{checked, text, Context};
 
 /// Separates what a migration has put into a schedule's note from the earlier note.
 pub const NOTE_SEPARATOR: &str = "; earlier note: ";
@@ -76,22 +76,6 @@ pub(super) fn end(ctx: &Context<'_, '_>, schedule: &mut Schedule) -> Option<Susp
     let suspension = schedule.row.suspension.take()?;
     schedule.row.woken = ctx.now;
     Some(suspension)
-}
-
-/// Follows a user's update of a schedule that was suspended with `note`. One that only passes this state on ends nothing.
-pub(super) fn update(ctx: &Context<'_, '_>, schedule: &mut Schedule, note: &str, has_other_times: bool) -> Decided<()> {
-    if has_other_times {
-        let why = "an export has paused the schedule, which has yet to take its times by the present spec, overlap policy and \
-                   limit: unpause it first";
-        return Err(Reject::failed_precondition(why).into());
-    }
-    if !schedule.is_paused() || schedule.state().notes != note {
-        end(ctx, schedule);
-        if schedule.is_paused() {
-            due::end_backfills(ctx, schedule);
-        }
-    }
-    Ok(())
 }
 
 fn finish(ctx: &mut Context<'_, '_>, mut schedule: Schedule, paused: bool) -> Decided<()> {

@@ -1,8 +1,6 @@
 //! Replaces the definition of a schedule.
 
-use proto::temporal::api::enums::v1::ScheduleOverlapPolicy as Policy;
-
-use super::{advance, create, due, suspend, Schedule};
+use super::{advance, create, due, Schedule};
 use crate::op::{answer, Done};
 use crate::reject::Decided;
 use crate::{checked, Context, Reject};
@@ -18,9 +16,12 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: checked::UpdateSchedule<'_>) -> Dec
     {
         return Err(Reject::failed_precondition("mismatched conflict token").into());
     }
+    // The times of a suspension need the present definition, and an update does not show whether it means to keep the pause.
+    if schedule.row.suspension.is_some() {
+        return Err(Reject::failed_precondition("an export has paused the schedule: unpause or pause it first").into());
+    }
     due::take(ctx, &mut schedule)?;
     let (spec, acted, was_paused) = (schedule.spec(), schedule.may_act(), schedule.is_paused());
-    let suspended = schedule.row.suspension.is_some().then(|| (schedule.state().notes.clone(), bounds(&mut schedule)));
     schedule.row.schedule = Some(create::with_defaults(ctx, request.schedule.clone()));
     if request.search_attributes.is_some() {
         schedule.row.search_attributes.clone_from(&request.search_attributes);
@@ -29,19 +30,14 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: checked::UpdateSchedule<'_>) -> Dec
         schedule.row.memo.clone_from(&request.memo);
     }
     let has_new_spec = schedule.spec() != spec;
-    if let Some((note, earlier)) = suspended {
-        let has_other_times = has_new_spec || bounds(&mut schedule) != earlier;
-        suspend::update(ctx, &mut schedule, &note, has_other_times)?;
-    } else {
-        if schedule.is_paused() && !was_paused {
-            due::end_backfills(ctx, &mut schedule);
-        }
-        if has_new_spec {
-            schedule.row.last_taken = None;
-        }
-        if !acted || has_new_spec {
-            due::resume(ctx, &mut schedule)?;
-        }
+    if schedule.is_paused() && !was_paused {
+        due::end_backfills(ctx, &mut schedule);
+    }
+    if has_new_spec {
+        schedule.row.last_taken = None;
+    }
+    if !acted || has_new_spec {
+        due::resume(ctx, &mut schedule)?;
     }
     schedule.row.update_time = ctx.now;
     schedule.row.last_event_time = ctx.now;
@@ -49,10 +45,4 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: checked::UpdateSchedule<'_>) -> Dec
     schedule.write_visible(ctx)?;
     advance::advance(ctx, schedule)?;
     Ok(answer::Kind::Done(Done {}))
-}
-
-/// Returns the overlap policy and the limit of actions, which decide whether a due time starts a workflow.
-fn bounds(schedule: &mut Schedule) -> (Policy, Option<i64>) {
-    let (policy, state) = (schedule.resolved(Policy::Unspecified), schedule.state());
-    (policy, state.limited_actions.then_some(state.remaining_actions))
 }

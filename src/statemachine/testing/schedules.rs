@@ -5,7 +5,7 @@
 //!     run-timeout=5s pause-on-failure keep-id trigger request=r
 //! schedule update s every=60s token=1      schedule trigger s policy=ALLOW_ALL        schedule backfill s from=-60s to=0s
 //! schedule pause s why      schedule unpause s why      schedule delete s      schedule show s
-//! schedule suspend s      schedule resume s      schedule update s every=60s same-state
+//! schedule suspend s      schedule resume s
 //! schedule trigger s pause=why after=60s      changes two things with one call, which comes before the tick
 //! schedule create s cron=0_9_*_*_* zone=Europe/Berlin
 //! time-zones 2026a Europe/Berlin=CET-1        stores a time zone database, with each zone's rule in POSIX form
@@ -64,14 +64,9 @@ pub(super) fn step(script: &mut Script, verb: &str, words: &Words<'_>) -> bool {
         }
         "update" => {
             let token = words.get("token", "").parse::<i64>().ok();
-            let mut definition = definition(words);
-            if words.has("same-state") {
-                let stored = Schedule::load(&script.harness.kv, &script.harness.namespace.id, schedule_id);
-                definition.state = stored.ok().map(|mut stored| stored.state().clone());
-            }
             let request = UpdateScheduleRequest {
                 schedule_id: schedule_id.into(),
-                schedule: Some(definition),
+                schedule: Some(definition(words)),
                 conflict_token: token.map(|token| token.to_be_bytes().to_vec()).unwrap_or_default().into(),
                 request_id,
                 ..Default::default()
