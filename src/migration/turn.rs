@@ -14,6 +14,8 @@ use crate::server::Server;
 pub const KEY: &str = "everstep-command";
 /// Has the same number once none of that command's changes is under way.
 const ENDED_KEY: &str = "everstep-command-ended";
+/// Follows that number if the command has left a schedule paused, which a user may then take over as after an interruption.
+const LEFT_PAUSED: &str = " with paused schedules";
 /// How long a command that has taken its turn at the same moment needs to notice this one's.
 const TIE_TIME: Duration = Duration::from_secs(2);
 
@@ -36,8 +38,10 @@ impl Turn {
         let earlier = data.remove(KEY);
         let is_own = earlier.as_ref() == Some(&OWN);
         let is_sealed = server.is_everstep() && owner::successor(server).await?.is_some();
-        let has_not_ended = !is_own && earlier != data.remove(ENDED_KEY);
-        if has_not_ended {
+        let ended = data.remove(ENDED_KEY);
+        let has_not_ended =
+            !is_own && earlier.as_deref() != ended.as_deref().map(|it| it.trim_end_matches(LEFT_PAUSED));
+        if !is_own && earlier != ended {
             server.note_interruption();
         }
         let mut follows_interruption = server.unanswered() > 0 || is_sealed || has_not_ended;
@@ -89,17 +93,11 @@ impl Turn {
     }
 
     /// Spares the next command its wait, if that is safe and possible.
-    pub async fn end(&self) {
+    pub async fn end_after(&self, resumed: &Resumed) {
+        let suffix = if resumed.delayed.is_empty() { "" } else { LEFT_PAUSED };
         let is_settled = !self.follows_interruption || Instant::now() >= self.begins;
         if is_settled && self.server.unanswered() == 0 && self.is_recorded() {
-            owner::put_data(&self.server, ENDED_KEY, OWN.clone()).await.ok();
-        }
-    }
-
-    /// A command that leaves a schedule paused counts as interrupted.
-    pub async fn end_after(&self, resumed: &Resumed) {
-        if resumed.delayed.is_empty() {
-            self.end().await;
+            owner::put_data(&self.server, ENDED_KEY, format!("{}{suffix}", *OWN)).await.ok();
         }
     }
 }

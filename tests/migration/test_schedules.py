@@ -14,7 +14,7 @@ from held import Held, Kept
 from older import Relay
 from servers import PATIENCE, Commands, Everstep, Temporal, copy_again, eventually, namespaces
 from temporalio import client as sdk
-from temporalio.api.workflowservice.v1 import PatchScheduleRequest
+from temporalio.api.workflowservice.v1 import PatchScheduleRequest, PollWorkflowTaskQueueRequest, UpdateScheduleRequest
 from temporalio.client import Client
 from temporalio.service import RPCError
 
@@ -601,12 +601,69 @@ async def a_failure_between_the_requests_of_undo_pauses_the_schedule(case):
     assert await is_paused()
 
 
-async def waiting_times_get_their_share_of_a_limit(case):
-    await case.pause(policy=BUFFER_ALL, limit=8, timeout=None)
+async def no_time_that_would_wait_is_deducted_from_a_limit(case, policy=BUFFER_ALL):
+    await case.pause(policy=policy, limit=100, timeout=None)
+    assert "with its overlap policy and limit" in await case.commands.run(*UNDO, code=1)
+    described = await case.schedule.describe()
+    assert not described.schedule.state.paused
+    assert described.info.num_actions + described.schedule.state.remaining_actions == 100
+
+
+async def nor_is_one_that_a_later_time_would_replace(case):
+    policy = sdk.SchedulePolicy(overlap=sdk.ScheduleOverlapPolicy.CANCEL_OTHER)
+    await no_time_that_would_wait_is_deducted_from_a_limit(case, policy)
+
+
+async def an_idle_schedule_with_a_limit_makes_up_for_its_first_time(case):
+    await case.pause(policy=BUFFER_ALL, limit=100)
+    assert "with its overlap policy and limit" in await case.commands.run(*UNDO, code=1)
+    await case.schedule.pause()
+    described = await case.schedule.describe()
+    assert described.info.num_actions + described.schedule.state.remaining_actions == 100
+    assert any(it.started_at - it.scheduled_at > 3 * EVERY for it in described.info.recent_actions)
+
+
+async def times_that_overlap_only_in_a_backfill_are_named(case):
+    await case.pause(policy=sdk.SchedulePolicy())
+    poll = PollWorkflowTaskQueueRequest(namespace=case.namespace, task_queue={"name": "jobs"}, identity="worker")
+    with contextlib.suppress(RPCError):
+        await case.client.workflow_service.poll_workflow_task_queue(poll, timeout=timedelta(seconds=5))
+    assert "they cannot all start at once" in await case.commands.run(*UNDO, code=1)
+
+
+async def those_that_would_have_overlapped_without_workers_are_not(case):
+    await case.pause(policy=sdk.SchedulePolicy())
     await case.commands.run(*UNDO)
-    for _ in range(8):
-        await run_task(case.client, "jobs", COMPLETE)
-    await case.assert_each_time_has_run_once(8)
+
+
+async def a_waiting_trigger_is_not_taken_for_a_skipped_time(case):
+    await case.create(policy=BUFFER_ALL, limit=1, timeout=None)
+    await asyncio.sleep(2 * EVERY.seconds)
+    await case.schedule.trigger()
+    await case.schedule.describe()
+    (problem,) = (await case.commands.run("import check", code=1))["problems"]
+    assert "trigger" in problem["reason"]
+
+
+async def an_update_cannot_bring_back_a_state_from_before_the_move(case):
+    async def update(client, described):
+        request = UpdateScheduleRequest(namespace=case.namespace, schedule_id="job", schedule=described.schedule)
+        request.conflict_token = described.conflict_token
+        await client.workflow_service.update_schedule(request)
+
+    await case.create()
+    await case.commands.run("import copy")
+    target = await Client.connect(case.target.address, namespace=case.namespace)
+    moved = target.get_schedule_handle("job")
+    stale = [(await it.describe()).raw_description for it in (case.schedule, moved)]
+    with pytest.raises(RPCError, match="read the schedule again"):
+        await update(target, stale[1])
+    await edit(case, lambda it: it.action, workflow="New")
+    await case.commands.run(*FINISH)
+    for described in stale:
+        with pytest.raises(RPCError, match="mismatched conflict token"):
+            await update(target, described)
+    await update(target, (await moved.describe()).raw_description)
 
 
 async def verify_names_what_a_schedule_has_started_after_the_hand_over(case):
@@ -687,15 +744,23 @@ async def a_new_limit_during_the_pause_stops_finish(case):
     await edit(case, lambda it: it.state, remaining_actions=2000)
     finish = await case.commands.start(*FINISH)
     report, errors = await finish.communicate()
-    assert finish.returncode == 1 and CHANGED.encode() in report and b"skips the times of its pause" in errors
+    assert finish.returncode == 1 and b"a user has updated it" in report and b"skips the times of its pause" in errors
     assert not (await case.state()).paused
 
 
 async def a_new_action_during_the_pause_of_an_export_skips_no_time(case):
     await interrupt_export(case, FIRST_PATCH)
     await edit(case, lambda it: it.action, task_queue="new")
-    await case.commands.run("export finish")
+    assert "if that update was meant to pause it" in await case.commands.run("export finish", code=1)
     await case.assert_each_time_has_run_once()
+
+
+async def a_pause_that_an_update_has_kept_is_named(case):
+    """The limit leaves no time that could be missed."""
+    await case.pause(limit=1)
+    await edit(case, lambda it: it.state, note="mine")
+    assert "stays paused" in await case.commands.run(*UNDO, code=1)
+    await case.commands.run(*UNDO)
 
 
 async def a_stale_update_is_named_and_repeats_no_time(case):
@@ -760,7 +825,7 @@ async def a_users_update_outlasts_the_count_of_missed_times(case):
         relay.is_released.set()
         await undo.communicate()
     updated = (await case.schedule.describe()).schedule
-    assert (undo.returncode, updated.action.workflow, updated.state.paused) == (0, "New", False)
+    assert (undo.returncode, updated.action.workflow, updated.state.paused) == (1, "New", False)
 
 
 async def a_schedule_on_the_chasm_scheduler_moves_only_if_its_user_has_paused_it(case):
@@ -826,7 +891,14 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         a_trigger_during_the_pause_hides_no_time,
         the_target_takes_no_time_again_that_jitter_has_delayed_less,
         a_failure_between_the_requests_of_undo_pauses_the_schedule,
-        waiting_times_get_their_share_of_a_limit,
+        no_time_that_would_wait_is_deducted_from_a_limit,
+        nor_is_one_that_a_later_time_would_replace,
+        an_idle_schedule_with_a_limit_makes_up_for_its_first_time,
+        times_that_overlap_only_in_a_backfill_are_named,
+        those_that_would_have_overlapped_without_workers_are_not,
+        a_waiting_trigger_is_not_taken_for_a_skipped_time,
+        an_update_cannot_bring_back_a_state_from_before_the_move,
+        a_pause_that_an_update_has_kept_is_named,
         verify_names_what_a_schedule_has_started_after_the_hand_over,
         verify_doubts_a_backfilled_time_that_starts_on_both_sides,
         a_new_spec_during_the_pause_is_named,
@@ -855,6 +927,7 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         an_export_names_the_times_that_a_users_unpause_has_skipped,
         so_is_one_during_the_pause_of_an_export,
         a_new_action_during_the_pause_of_an_export_skips_no_time,
+        a_waiting_trigger_is_not_taken_for_a_skipped_time,
         a_backfill_in_progress_is_refused,
     ]
 

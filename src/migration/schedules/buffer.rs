@@ -8,6 +8,7 @@ use statemachine::schedule::import::continues_after;
 use statemachine::time::{MILLISECOND, SECOND};
 use tokio::time::sleep;
 
+use super::requests::Requests;
 use super::{all_times, describe, overtaken_since, scheduler, times, timing, Schedule, Span, LAG_MAX};
 use crate::report::Problem;
 use crate::server::Failed;
@@ -61,7 +62,7 @@ pub async fn lost_actions(server: &Server, id: &str, schedule: &Schedule) -> Res
             format!("{how}; let it catch up, or with --leave-refused it moves with all times since its last action or update instead")
         }
         None if is_backfilling(server, id, schedule).await? => {
-            "a backfill is in progress; let it end, or with --leave-refused it moves without the rest".into()
+            "a backfill is in progress, or a trigger waits; let it end, or with --leave-refused it moves without the rest".into()
         }
         None => return Ok(None),
     };
@@ -96,16 +97,22 @@ async fn is_backfilling(server: &Server, id: &str, schedule: &Schedule) -> Resul
 
 async fn difference(server: &Server, id: &str, schedule: &Schedule) -> Result<Option<String>, Failed> {
     let (info, policy) = (schedule.info(), schedule.policies().overlap_policy());
-    if schedule.pause.is_some() && timing::was_changed(server, id, schedule).await? {
-        return Ok(Some(format!("a user has {} during a migration's pause", timing::CHANGED)));
+    if schedule.pause.is_some() && timing::update(server, id, schedule).await?.is_some() {
+        return Ok(Some("a user has updated it during a migration's pause".into()));
     }
     if schedule.hides_buffer(server) && scheduler::may_have_other_actions(server, id, &info, policy).await? {
         return Ok(Some("actions may wait that were triggered, backfilled or due before it was last changed".into()));
     }
-    // A backfill or a trigger may hold the only place, so that the times since then were skipped.
+    // Where times are skipped, the count below would take a triggered or backfilled action for one of them.
     let last_time = info.recent_actions.last().map_or(0, |action| time_of(action.schedule_time));
-    if schedule.buffers_one() && info.buffer_size > 0 && scheduler::was_given_actions(server, id, last_time).await? {
-        return Ok(Some("its waiting action may have been triggered or backfilled".into()));
+    if info.buffer_size > 0 && scheduler::was_given_actions(server, id, last_time).await? {
+        return Ok(Some("a waiting action may have been triggered or backfilled".into()));
+    }
+    if info.buffer_size > 0 && schedule.state().limited_actions {
+        let requests = Requests::read(server, id, last_time).await?.unwrap_or_default();
+        if requests.has_backfilled((last_time, schedule.read_at)) {
+            return Ok(Some("a waiting action may have been backfilled, and deducted from its limit".into()));
+        }
     }
     let overtaken = overtaken_since(server, id, schedule).await?.map(|paused| (paused, schedule.last_started()));
     for (after, until) in passed_over(schedule).into_iter().chain(overtaken) {

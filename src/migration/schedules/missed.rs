@@ -6,11 +6,13 @@ use proto::temporal::api::schedule::v1::ScheduleInfo;
 
 use super::jitter::{self, Fate};
 use super::requests::Requests;
-use super::{before_delayed, buffer, overtaken_since, scheduler, times, timing, Pause, Schedule, Span, LAG_MAX};
+use super::timing::{self, Update};
+use super::{before_delayed, buffer, overlap, overtaken_since, scheduler, times, Pause, Schedule, Span, LAG_MAX};
 use crate::server::{Failed, Server};
 use crate::{now, rfc3339, time_of};
 
 pub const BACKFILL: &str = "backfill what has no workflow";
+const CHANGED: &str = "changed its spec, overlap policy or limit";
 
 /// What the operator must see to once a schedule is resumed.
 #[derive(Default)]
@@ -68,15 +70,22 @@ pub async fn in_pause(
         let (from, to) = (after.max(from.saturating_sub(schedule.jitter())), to.min(until));
         is_backfilled = is_backfilled || from < to && !times(server, id, from, to).await?.is_empty();
     }
-    let change = if timing::was_changed(server, id, schedule).await? {
-        timing::CHANGED
+    let update = timing::update(server, id, schedule).await?;
+    if update == Some(Update::KeepsTiming) {
+        doubts.add(format!(
+            "a user has updated the schedule {id:?} during its pause: if that update was meant to pause it, pause it again"
+        ));
+    }
+    let change = if update == Some(Update::ChangesTiming) {
+        CHANGED
     } else if is_backfilled {
         "backfilled it"
     } else if are_pushed_out {
         "triggered it often"
     } else {
         let passed_over = buffer::passed_over(schedule).map(|(from, until)| (from, until.min(after)));
-        return Ok(Vec::from_iter(passed_over.into_iter().chain([(after, until.max(after))])));
+        let spans = Vec::from_iter(passed_over.into_iter().chain([(after, until.max(after))]));
+        return overlap::to_backfill(server, id, schedule, spans, doubts).await;
     };
     let since = rfc3339(after);
     doubts.add(format!("the schedule {id:?} skips the times of its pause from {since} on, because a user has {change} then: {BACKFILL}"));
@@ -92,10 +101,10 @@ pub async fn since(
     after: i64,
     doubts: &mut Doubts,
 ) -> Result<Option<(Span, usize)>, Failed> {
-    if timing::was_changed(server, id, schedule).await? {
-        let (after, change) = (rfc3339(after), timing::CHANGED);
+    if timing::update(server, id, schedule).await? == Some(Update::ChangesTiming) {
+        let after = rfc3339(after);
         doubts.add(format!(
-            "the schedule {id:?} may skip a time around {after}, because a user has {change} since: {BACKFILL}"
+            "the schedule {id:?} may skip a time around {after}, because a user has {CHANGED} since: {BACKFILL}"
         ));
         return Ok(None);
     }
@@ -122,6 +131,9 @@ pub async fn since(
         }
     };
     let (span, mut left) = ((from, schedule.counted_until.unwrap_or(until)), usize::MAX);
+    if overlap::to_backfill(server, id, schedule, vec![span], doubts).await? != [span] {
+        return Ok(None);
+    }
     if schedule.state().limited_actions && schedule.counted_until.is_none() {
         left = actions_left(server, id, schedule, (span, began), doubts).await?;
     }
@@ -140,9 +152,7 @@ async fn actions_left(
     let started = schedule.last_started();
     let earlier = times(server, id, started, began).await?.len().min(schedule.info().buffer_size as usize);
     let left = schedule.remaining_actions().saturating_sub(earlier);
-    if let Some(lost) =
-        times(server, id, after, until).await?.get(left).filter(|_| left < schedule.backfilled_times_max())
-    {
+    if let Some(lost) = times(server, id, after, until).await?.get(left) {
         // Earlier times that were backfilled need no action.
         let may_be_more =
             earlier > 0 && Requests::read(server, id, 0).await?.is_none_or(|all| all.has_backfilled((started, began)));

@@ -6,6 +6,7 @@ pub mod given_up;
 mod jitter;
 mod missed;
 mod note;
+mod overlap;
 mod pause;
 mod remaining;
 mod requests;
@@ -28,6 +29,7 @@ use proto::temporal::api::workflow::v1::{NewWorkflowExecutionInfo, WorkflowExecu
 use proto::temporal::api::workflowservice::v1::{
     DescribeScheduleRequest, DescribeScheduleResponse, ListSchedulesRequest,
 };
+use statemachine::schedule::import::sequence_number;
 pub use statemachine::schedule::suspend::Pause;
 use statemachine::time::{nanos_of_timestamp, nanos_or_zero, timestamp, MILLISECOND, SECOND};
 
@@ -108,17 +110,16 @@ impl Schedule {
         self.remaining_actions().saturating_sub(usize::try_from(self.info().buffer_size).unwrap_or_default())
     }
 
-    /// Returns a number that grows by one with each pause, unpause and update, but not with an action. The conflict token is a
-    /// counter, whose byte order depends on the kind of Temporal's scheduler.
+    /// Returns a number that grows by one with each pause, unpause and update, but not with an action.
     fn revision(&self) -> Option<i128> {
-        let token = self.described.conflict_token.as_ref().try_into().ok()?;
+        let token = sequence_number(&self.described.conflict_token)?;
         let remaining = if self.stored.limited_actions { self.stored.remaining_actions } else { 0 };
-        Some(i128::from(u64::from_be_bytes(token).min(u64::from_le_bytes(token))) + i128::from(remaining))
+        Some(i128::from(token) + i128::from(remaining))
     }
 
     /// Returns whether nobody has paused, unpaused or updated the schedule.
     fn is_as_created(&self) -> bool {
-        [1_u64.to_be_bytes(), 1_u64.to_le_bytes()].iter().any(|first| *self.described.conflict_token == *first)
+        sequence_number(&self.described.conflict_token) == Some(1)
     }
 
     /// Returns whether a migration or a user has paused the schedule.
@@ -229,17 +230,6 @@ impl Schedule {
             Policy::Unspecified | Policy::Skip => 0,
             Policy::BufferOne | Policy::CancelOther | Policy::TerminateOther => 1,
             Policy::BufferAll | Policy::AllowAll => usize::MAX,
-        }
-    }
-
-    /// Returns for how many of its times a backfill starts a workflow at most.
-    fn backfilled_times_max(&self) -> usize {
-        let info = self.info();
-        let (is_idle, has_room) = (info.running_workflows.is_empty(), info.buffer_size == 0);
-        match self.policies().overlap_policy() {
-            Policy::Unspecified | Policy::Skip => usize::from(is_idle && has_room),
-            Policy::BufferOne => usize::from(is_idle) + usize::from(has_room),
-            _ => self.waiting_times_max(),
         }
     }
 

@@ -19,7 +19,8 @@ use super::missed::{self, Doubts};
 use super::note::Steps;
 use super::requests::Requests;
 use super::{
-    all_times, change, describe, jitter, scheduler, taken_over, times, Pause, Schedule, Span, Timing, STEPS_MAX,
+    all_times, change, describe, jitter, overlap, scheduler, taken_over, times, Pause, Schedule, Span, Timing,
+    STEPS_MAX,
 };
 use crate::now;
 use crate::server::{Failed, Server};
@@ -96,7 +97,7 @@ pub(super) async fn resume(server: &Server, id: &str) -> anyhow::Result<()> {
 async fn catch_up(server: &Server, id: &str, found: Schedule) -> anyhow::Result<()> {
     // The note must go on covering waiting actions, which the pause may drop.
     let may_drop = |it: &Schedule| {
-        it.backfilled_times_max() < usize::MAX
+        (it.waiting_times_max() < usize::MAX || overlap::must_start_at_once(it))
             && it.info().buffer_size == 0
             && !it.hides_buffer(server)
             && !it.state().paused
@@ -133,7 +134,7 @@ async fn make_up(
 ) -> anyhow::Result<Option<Schedule>> {
     let (state, until) = (schedule.state(), schedule.counted_until.or(spans.last().map(|(_, until)| *until)));
     if state.limited_actions && schedule.counted_until.is_none() {
-        if let Some((count, counted_until)) = count(server, id, schedule, &spans, left).await? {
+        if let Some((count, counted_until)) = count(server, id, &spans, left).await? {
             let remaining_actions = state.remaining_actions - count;
             let steps = Steps {
                 pause: schedule.pause,
@@ -167,19 +168,12 @@ async fn make_up(
     change::patch(server, id, schedule, patch).await
 }
 
-/// Returns how many workflows a backfill of some spans may start within the schedule's limit, if any, and where it must end.
-async fn count(
-    server: &Server,
-    id: &str,
-    schedule: &Schedule,
-    spans: &[Span],
-    left: usize,
-) -> Result<Option<(i64, i64)>, Failed> {
+/// Returns how many workflows a backfill of some spans may start with the actions that are `left`, if any, and where it must end.
+async fn count(server: &Server, id: &str, spans: &[Span], left: usize) -> Result<Option<(i64, i64)>, Failed> {
     let mut missed = Vec::new();
     for (after, until) in spans {
         missed.extend(all_times(server, id, *after, *until).await?);
     }
-    let starts = missed.len().min(schedule.backfilled_times_max());
-    let until = if starts > left { missed[..left].last() } else { spans.last().map(|(_, until)| until) };
-    Ok(until.filter(|_| starts > 0).map(|until| (starts.min(left) as i64, *until)))
+    let until = if missed.len() > left { missed[..left].last() } else { spans.last().map(|(_, until)| until) };
+    Ok(until.filter(|_| !missed.is_empty()).map(|until| (missed.len().min(left) as i64, *until)))
 }

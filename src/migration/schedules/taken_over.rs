@@ -5,11 +5,12 @@
 use super::missed::{Doubts, BACKFILL};
 use super::note::Steps;
 use super::requests::{Request, Requests};
-use super::{change, jitter, scheduler, times, timing, Schedule, LAG_MAX};
+use super::timing::{self, Update};
+use super::{change, jitter, scheduler, times, Schedule, LAG_MAX};
 use crate::rfc3339;
 use crate::server::Server;
 
-/// Names a schedule without a migration's note if it has missed times. It `had_note` if this command has seen one. Returns the
+/// Names a schedule without a migration's note if it has missed times, or may be paused by mistake. It `had_note` if this command has seen one. Returns the
 /// schedule if it has got a note after all, because it had yet to handle the pause of an interrupted command.
 pub async fn name(
     server: &Server,
@@ -48,19 +49,28 @@ pub async fn name(
     let until = jitter::delayed_at(server, id, schedule, until).await?.unwrap_or(until);
     let is_counted = steps.counted_until.is_some();
     // An update may have replaced the spec that had those times, or the limit that allowed them.
-    let is_changed = timing::is_changed_by(later, steps.timing.or(own.timing));
-    if !is_counted && !is_changed {
-        let missed = times(server, id, after, until + LAG_MAX).await?;
-        if schedule.remaining_actions() == 0 || missed.into_iter().all(|time| schedule.has_started(time)) {
-            return Ok(None);
-        }
+    let is_changed = timing::update_by(later, steps.timing.or(own.timing)) == Some(Update::ChangesTiming);
+    let missed = times(server, id, after, until + LAG_MAX).await?;
+    let has_missed = schedule.remaining_actions() > 0 && !missed.into_iter().all(|time| schedule.has_started(time));
+    let skips = is_counted || is_changed || has_missed;
+    if skips {
+        let limit = if is_counted { ", although its limit was lowered for them" } else { "" };
+        doubts.add(format!(
+            "the schedule {id:?} skips the times from {} to {}{limit}, because it was changed before the migration had resumed \
+             it: {BACKFILL}",
+            rfc3339(after),
+            rfc3339(until)
+        ));
     }
-    let limit = if is_counted { ", although its limit was lowered for them" } else { "" };
-    doubts.add(format!(
-        "the schedule {id:?} skips the times from {} to {}{limit}, because it was changed before the migration had resumed it: \
-         {BACKFILL}",
-        rfc3339(after),
-        rfc3339(until)
-    ));
+    let has_passed_pause_on = |it: &Request| it.is_update && it.state.as_ref().is_some_and(|state| state.paused);
+    let mut of_users = later.iter().filter(|request| request.state.is_some());
+    if steps.pause.is_some() && schedule.state().paused && of_user.is_some() && of_users.all(has_passed_pause_on) {
+        doubts.add(format!(
+            "the schedule {id:?} stays paused, because an update has replaced the migration's note and kept its pause: unpause \
+             it, unless you have meant that"
+        ));
+    } else if !skips {
+        return Ok(None);
+    }
     change::conclude(server, id, schedule).await.map(|()| None)
 }

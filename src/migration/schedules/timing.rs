@@ -1,6 +1,7 @@
-//! Finds out whether a user has changed which times of a schedule on Temporal start a workflow, while a migration had paused it.
+//! Finds out whether a user has updated a schedule on Temporal while a migration had paused it.
 //!
-//! A backfill goes by the present spec, overlap policy and limit. After such a change, it would start other times than were due.
+//! A backfill goes by the present spec, overlap policy and limit. After a change of these, it would start other times than were due.
+//! Any other update passes the pause on, and may have been meant as one.
 
 use std::fmt;
 
@@ -15,7 +16,6 @@ use super::{Schedule, LAG_MAX};
 use crate::server::{Failed, Server};
 use crate::time_of;
 
-pub const CHANGED: &str = "changed its spec, overlap policy or limit";
 const LIMIT: &str = " with limit ";
 
 /// The parts of a schedule that decide which times start a workflow.
@@ -54,30 +54,38 @@ impl fmt::Display for Timing {
     }
 }
 
-/// Returns whether a user has changed the timing since the migration has written the schedule's note, even if only for a while.
-pub async fn was_changed(server: &Server, id: &str, schedule: &Schedule) -> Result<bool, Failed> {
-    let Some(since) = schedule.pause.map(|pause| pause.time).or(schedule.resumed_after) else { return Ok(false) };
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Update {
+    KeepsTiming,
+    /// Even if only for a while.
+    ChangesTiming,
+}
+
+/// Returns how users have updated the schedule since the migration has written its note.
+pub async fn update(server: &Server, id: &str, schedule: &Schedule) -> Result<Option<Update>, Failed> {
+    let Some(since) = schedule.pause.map(|pause| pause.time).or(schedule.resumed_after) else { return Ok(None) };
     let Schedule { pause, resumed_after, counted_until, noted_timing: timing, .. } = *schedule;
     // An update that has crossed the migration's request comes before it in the history.
     if timing.is_some_and(|noted| noted.digest != schedule.timing().digest) {
-        return Ok(true);
+        return Ok(Some(Update::ChangesTiming));
     }
     if server.is_everstep() || time_of(schedule.info().update_time) < since - LAG_MAX {
-        return Ok(false);
+        return Ok(None);
     }
     let steps = Steps { pause, resumed_after, counted_until, timing };
     let has_written = |it: &Request| it.is_own() && it.state.as_ref().is_some_and(|it| Steps::parse(it).0 == steps);
     let requests = Requests::until(server, id, has_written, true).await?.unwrap_or_default();
     let Some((own, later)) = requests.last(has_written) else {
         // The migration's own update leaves a count in the note, until the pause ends.
-        return Ok(pause.is_some() && counted_until.is_none());
+        return Ok((pause.is_some() && counted_until.is_none()).then_some(Update::ChangesTiming));
     };
-    Ok(is_changed_by(later, timing.or(own.timing)))
+    Ok(update_by(later, timing.or(own.timing)))
 }
 
-/// Returns whether one of the requests is a user's update to another timing.
-pub fn is_changed_by(requests: &[Request], timing: Option<Timing>) -> bool {
-    requests.iter().any(|request| !request.is_own() && request.timing.is_some() && request.timing != timing)
+/// Returns how the users' requests update a schedule that has this timing.
+pub fn update_by(requests: &[Request], timing: Option<Timing>) -> Option<Update> {
+    let updates = requests.iter().filter(|request| !request.is_own() && request.is_update);
+    updates.map(|it| if it.timing == timing { Update::KeepsTiming } else { Update::ChangesTiming }).max()
 }
 
 #[cfg(test)]

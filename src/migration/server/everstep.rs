@@ -44,6 +44,7 @@ impl Server {
         Ok(self.call(request).await?.messages.unwrap_or_default())
     }
 
+    /// Also counts a trigger that waits.
     pub async fn has_backfills(&self, schedule_id: &str) -> Result<bool, Failed> {
         let (namespace, backfills_of) = (self.namespace.clone(), schedule_id.into());
         let answer = self.find(own::GetMigrationRequest { namespace, backfills_of, ..Default::default() }).await?;

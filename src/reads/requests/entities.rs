@@ -73,7 +73,8 @@ impl Read for GetSchedule {
 
     fn run(&self, rows: &dyn Kv, _: InTime<'_>) -> Decided<Self::Output> {
         let found = Schedule::load(rows, &self.namespace_id, &self.schedule_id)?;
-        let (backfills, is_suspended) = (found.row.backfills.len() as u32, found.row.suspension.is_some());
+        let waiting = found.row.waiting.iter().filter(|start| start.manual).count();
+        let (backfills, is_suspended) = ((found.row.backfills.len() + waiting) as u32, found.row.suspension.is_some());
         Ok(FoundSchedule { uuid: tables::id_text(&found.key.run), actions: found.row.actions, backfills, is_suspended })
     }
 }
