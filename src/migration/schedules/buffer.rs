@@ -59,7 +59,7 @@ pub async fn may_have_dropped(server: &Server, id: &str, schedule: &Schedule, pa
 pub async fn lost_actions(server: &Server, id: &str, schedule: &Schedule) -> Result<Option<Problem>, Failed> {
     let reason = match difference(server, id, schedule).await? {
         Some(how) => {
-            format!("{how}; let it catch up, or with --leave-refused it moves with all times since its last action or update instead")
+            format!("{how}; run its workers at the source until it has caught up, or with --leave-refused it moves with all times since its last action or update instead")
         }
         None if is_backfilling(server, id, schedule).await? => {
             "a backfill is in progress, or a trigger waits; let it end, or with --leave-refused it moves without the rest".into()
@@ -110,7 +110,8 @@ async fn difference(server: &Server, id: &str, schedule: &Schedule) -> Result<Op
     }
     if info.buffer_size > 0 && schedule.state().limited_actions {
         let requests = Requests::read(server, id, last_time).await?.unwrap_or_default();
-        if requests.has_backfilled((last_time, schedule.read_at)) {
+        let later = times(server, id, last_time, schedule.read_at).await?;
+        if later.iter().any(|time| requests.has_backfilled((time - MILLISECOND, time + MILLISECOND))) {
             return Ok(Some("a waiting action may have been backfilled, and deducted from its limit".into()));
         }
     }

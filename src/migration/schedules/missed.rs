@@ -31,14 +31,14 @@ impl Doubts {
     }
 
     pub fn require_none(self, id: &str) -> Result<(), Doubted> {
-        self.is_empty().then_some(()).ok_or_else(|| Doubted(id.into()))
+        self.is_empty().then_some(()).ok_or_else(|| Doubted(vec![id.into()]))
     }
 }
 
-/// The error for a schedule with doubts, which needs no further command.
+/// The error for schedules with doubts, which need no further command.
 #[derive(Debug, thiserror::Error)]
-#[error("see to what is said above about the schedule {0:?}: no later command repeats that")]
-pub struct Doubted(String);
+#[error("see to what is said above about the schedules {0:?}: no later command repeats that")]
+pub struct Doubted(pub Vec<String>);
 
 /// Returns the times of the pause until now, or an empty span if a user's request makes them doubtful.
 pub async fn in_pause(

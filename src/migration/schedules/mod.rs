@@ -35,6 +35,7 @@ use statemachine::time::{nanos_of_timestamp, nanos_or_zero, timestamp, MILLISECO
 
 pub use self::buffer::{has_late_actions, lost_actions, moved_at};
 pub use self::jitter::{delayed_at, require_known, taken_early, MayHavePassed};
+pub use self::missed::Doubted;
 use self::note::Steps;
 pub use self::pause::pause;
 use self::remaining::{all_times, before_delayed, overtaken_since, times};

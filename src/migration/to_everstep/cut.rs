@@ -30,6 +30,7 @@ use crate::lists::Pages;
 use crate::progress::Progress;
 use crate::references::References;
 use crate::report::{Problem, Report, GIVEN_UP};
+use crate::schedules::Doubted;
 use crate::server::Server;
 use crate::settings::{self, Names};
 use crate::turn::Turn;
@@ -172,10 +173,12 @@ fn while_closed(migration: &Arc<Migration>, epoch: i64) -> Server {
 }
 
 async fn give_up(migration: &Migration, claim: Claim, turn: &Turn) {
-    if let Err(error) = claim.give_up(migration, turn).await {
-        eprintln!(
+    match claim.give_up(migration, turn).await {
+        Ok(()) => {}
+        Err(error) if error.is::<Doubted>() => eprintln!("The source goes on, but {error}"),
+        Err(error) => eprintln!(
             "The source may still be sealed, or have paused schedules or closed task queues, until you run `finish` or `undo`: {error:#}"
-        );
+        ),
     }
 }
 
