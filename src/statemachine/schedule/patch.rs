@@ -27,6 +27,7 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: checked::PatchSchedule<'_>) -> Deci
 /// Applies a patch. The caller continues with [`advance::advance`].
 pub fn apply(ctx: &mut Context<'_, '_>, schedule: &mut Schedule, patch: &SchedulePatch) -> Decided<()> {
     if !patch.pause.is_empty() {
+        suspend::require_none(schedule)?;
         due::end_backfills(ctx, schedule);
     }
     if schedule.row.backfills.len() + patch.backfill_request.len() > BACKFILLS_MAX {

@@ -1,8 +1,8 @@
 //! Suspends a schedule while its namespace is exported, and resumes it if the export is given up.
 //!
 //! A suspended schedule shows as paused, but drops and skips nothing: it starts no workflow, and keeps its waiting actions, its
-//! backfills and its place in time. So one op resumes it as if its shard had been slow. So does a user's unpause. That or a user's
-//! pause ends the suspension, and a late op to resume then does nothing.
+//! backfills and its place in time. So one op resumes it as if its shard had been slow. So does a user's unpause, and a late op
+//! to resume then does nothing.
 
 use chrono::{DateTime, SecondsFormat};
 use proto::everstep::schedule::v1::Suspension;
@@ -10,7 +10,7 @@ use proto::everstep::schedule::v1::Suspension;
 use super::{advance, due, Schedule, NOTES_BYTES_MAX};
 use crate::op::{answer, Done};
 use crate::reject::Decided;
-use crate::{checked, text, Context};
+use crate::{checked, text, Context, Reject};
 
 /// Separates what a migration has put into a schedule's note from the earlier note.
 pub const NOTE_SEPARATOR: &str = "; earlier note: ";
@@ -76,6 +76,12 @@ pub(super) fn end(ctx: &Context<'_, '_>, schedule: &mut Schedule) -> Option<Susp
     let suspension = schedule.row.suspension.take()?;
     schedule.row.woken = ctx.now;
     Some(suspension)
+}
+
+/// Refuses a pause, which would drop the times of a suspension, and an update, which would apply to them.
+pub(super) fn require_none(schedule: &Schedule) -> Decided<()> {
+    let why = "an export has paused the schedule, which has yet to make up for its times: unpause it first";
+    schedule.row.suspension.as_ref().map_or(Ok(()), |_| Err(Reject::failed_precondition(why).into()))
 }
 
 fn finish(ctx: &mut Context<'_, '_>, mut schedule: Schedule, paused: bool) -> Decided<()> {

@@ -1,6 +1,6 @@
 //! Replaces the definition of a schedule.
 
-use super::{advance, create, due, Schedule};
+use super::{advance, create, due, suspend, Schedule};
 use crate::op::{answer, Done};
 use crate::reject::Decided;
 use crate::{checked, Context, Reject};
@@ -16,10 +16,7 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: checked::UpdateSchedule<'_>) -> Dec
     {
         return Err(Reject::failed_precondition("mismatched conflict token").into());
     }
-    // The times of a suspension need the present definition, and an update does not show whether it means to keep the pause.
-    if schedule.row.suspension.is_some() {
-        return Err(Reject::failed_precondition("an export has paused the schedule: unpause or pause it first").into());
-    }
+    suspend::require_none(&schedule)?;
     due::take(ctx, &mut schedule)?;
     let (spec, acted, was_paused) = (schedule.spec(), schedule.may_act(), schedule.is_paused());
     schedule.row.schedule = Some(create::with_defaults(ctx, request.schedule.clone()));

@@ -106,7 +106,7 @@ fn stop_schedules(world: &mut World, random: &mut Random) -> Checked {
     let rows = gather(world, |view| view.schedules.values().filter(|row| row.delete_time == 0).cloned().collect())?;
     for Schedule { namespace, schedule_id, schedule, backfills, waiting, next_due, suspension, .. } in rows {
         let target = target(world, &namespace.unwrap_or_default().id, &schedule_id, "");
-        // A suspended schedule refuses a new spec, and may be far behind.
+        // A suspended schedule refuses an update, and may be far behind.
         let is_behind = next_due < world.now - 10 * SECOND || suspension.is_some();
         if !backfills.is_empty() || waiting.len() > WAITING_MAX || is_behind || random.percent(20) {
             schedules::delete_schedule(world, random, &target)?;
