@@ -4,6 +4,7 @@ import asyncio
 import concurrent.futures
 import contextlib
 import itertools
+import re
 import time
 from datetime import UTC, datetime, timedelta
 
@@ -40,6 +41,22 @@ class WithoutData(Relay):
         if path.endswith("UpdateNamespace"):
             call.abort(grpc.StatusCode.PERMISSION_DENIED, "Request unauthorized.")
         return super().relay(path, request, call)
+
+
+class Overtaken(Relay):
+    """Follows the first patch of a resumption with a user's pause, while the scheduler is busy. Temporal then keeps only that."""
+
+    def relay(self, path, request, call):
+        if not path.endswith("PatchSchedule") or FIRST_PATCH not in request:
+            return super().relay(path, request, call)
+        send, own = self.channel.unary_unary(path), PatchScheduleRequest.FromString(request)
+        ids = {"namespace": own.namespace, "schedule_id": own.schedule_id}
+        past = {"start_time": datetime(2020, 1, 1, tzinfo=UTC), "end_time": datetime(2020, 1, 1, 0, 0, 18, tzinfo=UTC)}
+        send(PatchScheduleRequest(**ids, patch={"backfill_request": [past]}).SerializeToString())
+        time.sleep(0.01)
+        answer = send(request)
+        send(PatchScheduleRequest(**ids, patch={"pause": "stop"}).SerializeToString())
+        return answer
 
 
 class Case:
@@ -536,6 +553,64 @@ async def an_export_does_not_bring_back_a_schedule_that_has_run_at_the_target(ca
         await case.schedule.describe()
 
 
+async def create_twin(case):
+    target = await Client.connect(case.temporal.address, namespace=case.namespace)
+    action = sdk.ScheduleActionStartWorkflow("Other", id="other", task_queue="other")
+    return await target.create_schedule("job", sdk.Schedule(action, sdk.ScheduleSpec()))
+
+
+async def an_export_refuses_a_schedule_whose_id_is_taken(case):
+    await case.create()
+    commands = Commands(case.source, case.temporal, case.namespace)
+    await commands.run("export copy")
+    await create_twin(case)
+    for step in ("export check", "export finish"):
+        assert "with this id" in (await commands.run(step, code=1))["problems"][0]["reason"]
+    assert not (await case.state()).paused
+
+
+async def it_does_so_after_the_cut_too(case):
+    await case.create()
+    with Held(case.temporal, "CreateSchedule", "request", b"Paused for a migration") as relay:
+        finish = await Commands(case.source, relay, case.namespace, TRUST).start("export finish")
+        assert await asyncio.to_thread(relay.has_arrived.wait, PATIENCE)
+        twin = await create_twin(case)
+        relay.is_released.set()
+        assert b"with this id" in (await finish.communicate())[0] and finish.returncode == 1
+    await twin.delete()
+    await Commands(case.source, case.temporal, case.namespace, TRUST).run("export finish")
+    case.client = await Client.connect(case.temporal.address, namespace=case.namespace)
+    await case.assert_each_time_has_run_once()
+
+
+async def an_export_displaces_no_workflow_of_a_client_that_is_early(case):
+    async def start(server):
+        client = await Client.connect(server.address, namespace=case.namespace)
+        return await client.start_workflow("Job", id="job", task_queue="jobs")
+
+    await start(case.source)
+    with Held(case.temporal, "UpdateNamespace", "answer", b"everstep-cut") as relay:
+        commands = Commands(case.source, relay, case.namespace, TRUST)
+        finish = await commands.start("export finish")
+        assert await asyncio.to_thread(relay.has_arrived.wait, PATIENCE)
+        early = await start(case.temporal)
+        relay.is_released.set()
+        assert b"with this id" in (await finish.communicate())[0] and finish.returncode == 1
+    await early.signal("still there")
+
+
+async def nor_one_that_has_started_before_finish(case):
+    async def is_listed():
+        return (await target.count_workflows()).count
+
+    commands = Commands(case.source, case.temporal, case.namespace)
+    await commands.run("export copy")
+    target = await Client.connect(case.temporal.address, namespace=case.namespace)
+    await target.start_workflow("Job", id="job", task_queue="jobs")
+    await eventually(is_listed)
+    assert "a client has started the workflow" in await commands.run("export finish", code=1)
+
+
 async def a_schedule_is_paused_again_after_its_limit_was_lowered(case):
     """The count of the missed times cancels out the requests in the schedule's revision, if there are as many."""
 
@@ -809,6 +884,22 @@ async def a_users_pause_that_crosses_a_killed_undo_is_repeated(case):
     assert await case.state() == sdk.ScheduleState("stop", paused=True)
 
 
+async def a_backfill_that_a_users_pause_displaces_is_named(case):
+    await case.pause()
+    await asyncio.sleep(3 * EVERY.seconds)
+    with Overtaken(case.source) as relay:
+        undo = await Commands(case.target, relay, case.namespace, TRUST).start(*UNDO)
+        began, errors = datetime.now(UTC), (await undo.communicate())[1].decode()
+    named = re.search(r"skips the times from (\S+)", errors)
+    until = min(datetime.fromisoformat(named[1]), began) if named else began
+
+    async def has_the_others():
+        return (await case.times())[-1] > until - 2 * EVERY
+
+    await eventually(has_the_others)
+    assert (await case.state()).paused and undo.returncode == int(bool(named))
+
+
 async def a_users_pause_outlasts_a_repeated_request(case):
     await case.pause()
     async with case.stalled(UNDO, "PatchSchedule", "refusal") as (relay, undo):
@@ -909,6 +1000,7 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         a_backfill_in_progress_is_refused,
         a_users_pause_that_crosses_finish_moves_along,
         a_users_pause_that_crosses_a_killed_undo_is_repeated,
+        a_backfill_that_a_users_pause_displaces_is_named,
         a_users_pause_outlasts_a_repeated_request,
         a_users_update_outlasts_the_count_of_missed_times,
     ]
@@ -926,6 +1018,10 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         an_export_does_not_bring_back_a_schedule_that_has_run_at_the_target,
         an_export_names_the_times_that_a_users_unpause_has_skipped,
         so_is_one_during_the_pause_of_an_export,
+        an_export_refuses_a_schedule_whose_id_is_taken,
+        it_does_so_after_the_cut_too,
+        an_export_displaces_no_workflow_of_a_client_that_is_early,
+        nor_one_that_has_started_before_finish,
         a_new_action_during_the_pause_of_an_export_skips_no_time,
         a_waiting_trigger_is_not_taken_for_a_skipped_time,
         a_backfill_in_progress_is_refused,

@@ -40,6 +40,7 @@ use self::note::Steps;
 pub use self::pause::pause;
 use self::remaining::{all_times, before_delayed, overtaken_since, times};
 pub use self::remaining::{handled_until, remains_after};
+use self::requests::{Request, Requests};
 pub use self::resume_all::{resume_all, Resumed, Wait};
 pub use self::scheduler::{is_chasm, last_outcome};
 use self::timing::Timing;
@@ -273,6 +274,14 @@ pub async fn any_has_note(server: &Server) -> Result<bool, Failed> {
         }
     });
     described.buffer_unordered(runs::CONCURRENCY).try_any(|it| ready(it.is_some_and(|it| it.has_note()))).await
+}
+
+/// Returns whether a schedule exists on Temporal that a migration has neither created nor changed.
+pub async fn is_foreign(server: &Server, id: &str) -> Result<bool, Failed> {
+    if describe(server, id).await?.is_none_or(|schedule| schedule.has_note()) {
+        return Ok(false);
+    }
+    Ok(Requests::until(server, id, Request::is_own, true).await?.is_none_or(|all| all.last(Request::is_own).is_none()))
 }
 
 /// Reports the schedules that runs name and that exist, although the server does not list them.

@@ -27,6 +27,8 @@ pub struct Request {
     pub state: Option<ScheduleState>,
     /// That of an update, or of the schedule that an export has created.
     pub timing: Option<Timing>,
+    /// Whether it is a patch that Temporal has dropped for a later one.
+    pub is_dropped: bool,
     /// The requests of one workflow task have the same number.
     task: usize,
 }
@@ -41,7 +43,7 @@ impl Request {
             let definition = created.filter(|_| start.identity == MIGRATION_CLIENT)?.schedule;
             let (timing, state) = (definition.as_ref().map(Timing::of), state_of(definition));
             let (identity, patch) = (start.identity.clone(), SchedulePatch::default());
-            return Some(Self { time, identity, patch, is_update: true, state, timing, task });
+            return Some(Self { time, identity, patch, is_update: true, state, timing, is_dropped: false, task });
         }
         let (_, signal, patch) = scheduler::request(event)?;
         let update = scheduler::decode::<FullUpdateRequest>(signal.input.as_ref());
@@ -55,7 +57,7 @@ impl Request {
             None if patch.pause.is_empty() => None,
             None => set(true, &patch.pause),
         };
-        Some(Self { time, identity, patch, is_update, state, timing, task })
+        Some(Self { time, identity, patch, is_update, state, timing, is_dropped: false, task })
     }
 
     pub fn is_own(&self) -> bool {
@@ -118,8 +120,12 @@ impl Requests {
             };
             let events = page.history.unwrap_or_default().events;
             for event in &events {
-                task += usize::from(event.event_type() == EventType::WorkflowTaskStarted);
-                self.0.extend(Request::of(event, task));
+                // A task that has failed or timed out has handled nothing.
+                task += usize::from(event.event_type() == EventType::WorkflowTaskCompleted);
+                let Some(mut request) = Request::of(event, task) else { continue };
+                let mut of_task = self.0.iter().rev().take_while(|later| later.task == task);
+                request.is_dropped = !request.is_update && of_task.any(|later| !later.is_update);
+                self.0.push(request);
             }
             if events.last().is_some_and(|oldest| is_enough(self, time_of(oldest.event_time))) {
                 return Ok(Some(String::new()));

@@ -22,8 +22,9 @@ pub async fn name(
     if server.is_everstep() {
         return Ok(None);
     }
+    let is_own = |request: &Request| request.is_own() && !request.is_dropped;
     // The migration's latest request can be in an earlier run of the scheduler if its command was interrupted.
-    let Some(requests) = Requests::until(server, id, Request::is_own, server.was_interrupted()).await? else {
+    let Some(requests) = Requests::until(server, id, is_own, server.was_interrupted()).await? else {
         let may_be = server.was_interrupted() && !had_note && !schedule.state().paused;
         if may_be && !scheduler::is_chasm(server, id).await? {
             doubts.add(format!(
@@ -32,9 +33,10 @@ pub async fn name(
         }
         return Ok(None);
     };
-    let Some((own, later)) = requests.last(Request::is_own) else { return Ok(None) };
+    let Some((own, later)) = requests.last(is_own) else { return Ok(None) };
     let steps = own.state.as_ref().map(|state| Steps::parse(state).0).unwrap_or_default();
-    let of_user = later.iter().find(|request| request.state.is_some());
+    let mut of_users = later.iter().filter(|request| !request.is_own() && request.state.is_some());
+    let of_user = of_users.clone().next();
     let (after, until) = match (steps.pause, steps.resumed_after) {
         (Some(pause), _) => (pause.taken_until, of_user.unwrap_or(own).time),
         (None, Some(after)) => (after, own.time),
@@ -63,7 +65,6 @@ pub async fn name(
         ));
     }
     let has_passed_pause_on = |it: &Request| it.is_update && it.state.as_ref().is_some_and(|state| state.paused);
-    let mut of_users = later.iter().filter(|request| request.state.is_some());
     if steps.pause.is_some() && schedule.state().paused && of_user.is_some() && of_users.all(has_passed_pause_on) {
         doubts.add(format!(
             "the schedule {id:?} stays paused, because an update has replaced the migration's note and kept its pause: unpause \

@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 use std::future::ready;
+use std::pin::pin;
 use std::sync::Arc;
 
 use anyhow::{bail, ensure, Context};
@@ -187,17 +188,7 @@ async fn prepare(
     survey.add_notes(report);
     standalone::report_unmoved(source, report).await?;
     endpoints::check(migration, report).await?;
-    for name in &survey.names.queues {
-        for kind in [TaskQueueType::Workflow, TaskQueueType::Activity] {
-            let pollers = settings::describe_queue(target, name, kind).await?.pollers;
-            if let Some(poller) = pollers.iter().find(|poller| poller.identity != MIGRATION_CLIENT) {
-                bail!(
-                    "the worker {:?} polls {target} already, and would run workflows whose relatives are not there yet",
-                    poller.identity
-                );
-            }
-        }
-    }
+    require_unused(target, &survey.names).await?;
     if report.problem_count > 0 && !concessions.leave_refused {
         return Ok(None);
     }
@@ -211,6 +202,30 @@ async fn prepare(
     );
     record(migration, CUT_KEY, cut).await?;
     Ok(Some(cut))
+}
+
+/// Fails if a worker or a client is at the target too early.
+async fn require_unused(target: &Server, names: &Names) -> anyhow::Result<()> {
+    for name in &names.queues {
+        for kind in [TaskQueueType::Workflow, TaskQueueType::Activity] {
+            let pollers = settings::describe_queue(target, name, kind).await?.pollers;
+            if let Some(poller) = pollers.iter().find(|poller| poller.identity != MIGRATION_CLIENT) {
+                bail!(
+                    "the worker {:?} polls {target} already, and would run workflows whose relatives are not there yet",
+                    poller.identity
+                );
+            }
+        }
+    }
+    let mut listed = pin!(runs::listed(target, target.open_runs_query().await?));
+    while let Some(run) = listed.try_next().await?.as_ref().map(runs::execution) {
+        ensure!(
+            runs::describe(target, &run).await?.is_none_or(|it| !it.is_open()),
+            "a client has started the workflow {:?} at {target} already, where the export could displace it: delete it there",
+            run.workflow_id
+        );
+    }
+    Ok(())
 }
 
 /// Exports the runs that `copy` has not, as they were at the cut.
@@ -355,15 +370,18 @@ async fn create_schedules(migration: &Migration, report: &mut Report) -> anyhow:
             search_attributes: schedule.described.search_attributes,
             initial_patch: None,
         };
-        match target.call(request).await {
-            Err(failed) if failed.status.code() == Code::AlreadyExists => created.push(id),
-            answer => match refusal(answer)? {
-                Some(reason) => {
-                    report.problem(Problem::new("schedule", &id, reason));
-                    refused.push(id);
-                }
-                None => created.push(id),
-            },
+        let reason = match target.call(request).await {
+            Err(failed) if failed.status.code() == Code::AlreadyExists => {
+                schedules::is_foreign(target, &id).await?.then(|| trial::ID_IS_TAKEN.into())
+            }
+            answer => refusal(answer)?,
+        };
+        match reason {
+            Some(reason) => {
+                report.problem_once(Problem::new("schedule", &id, reason));
+                refused.push(id);
+            }
+            None => created.push(id),
         }
     }
     report.count("schedules", created.len());

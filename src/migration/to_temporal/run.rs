@@ -48,6 +48,12 @@ pub async fn export(
         if let Some(reason) = obstacle(migration, &described) {
             return Ok(Exported::Refused(reason.into()));
         }
+        // `finish` looks for those from before the cut at once.
+        if cut != i64::MAX && is_id_taken(migration, run).await? {
+            return Ok(Exported::Refused(
+                "somebody has started a workflow with this id at the target: delete it there".into(),
+            ));
+        }
         if let Some(reason) = super::trial::expired_activity(migration, &described, 0).await? {
             return Ok(Exported::Refused(reason));
         }
@@ -76,6 +82,16 @@ pub async fn export(
         }
         exported => Ok(exported?),
     }
+}
+
+/// Returns whether a client has started the run's workflow id at the target. Temporal would stop that workflow without a trace.
+async fn is_id_taken(migration: &Migration, run: &WorkflowExecution) -> Result<bool, Failed> {
+    let latest = runs::describe(&migration.target, &WorkflowExecution { run_id: String::new(), ..run.clone() }).await?;
+    let is_started = |it: &runs::Described| {
+        it.is_open() && it.info.first_run_id == it.execution.run_id && it.info.parent_execution.is_none()
+    };
+    let Some(latest) = latest.filter(is_started) else { return Ok(false) };
+    Ok(runs::describe(&migration.source, &latest.execution).await?.is_none())
 }
 
 /// Refuses a run that `copy` has taken as closed, if the source has lost its end since, as in a restore or a recovery.

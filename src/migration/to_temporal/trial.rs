@@ -29,6 +29,7 @@ const WORKERS_TIME: i64 = 30 * SECOND;
 const EXPORT_FACTOR: i64 = 4;
 /// The largest request that Temporal's frontend takes. No setting raises it.
 const MESSAGE_BYTES_MAX: usize = 4 << 20;
+pub const ID_IS_TAKEN: &str = "somebody has created a schedule with this id at the target: delete it there";
 
 struct Trial {
     migration: Arc<Migration>,
@@ -54,7 +55,9 @@ pub async fn all(
     report: &mut Report,
 ) -> anyhow::Result<Tried> {
     let source = &migration.source;
-    let described = match migration.target.describe_namespace().await? {
+    let described = migration.target.describe_namespace().await?;
+    let has_target = described.is_some();
+    let described = match described {
         None => {
             migration
                 .target
@@ -97,6 +100,9 @@ pub async fn all(
             let risk = "Temporal starts the next one beside it, whatever the overlap policy";
             report
                 .note(format!("the schedule {id:?} has a running workflow, and {risk} (`finish --overlap-schedules`)"));
+        }
+        if has_target && schedules::is_foreign(&migration.target, &id).await? {
+            report.problem(Problem::new("schedule", &id, ID_IS_TAKEN));
         }
         note_skipped_time(source, &id, &schedule, report).await?;
         if trial.target.is_none() {
