@@ -44,7 +44,7 @@ class WithoutData(Relay):
 
 
 class Overtaken(Relay):
-    """Follows the first patch of a resumption with a user's pause, while the scheduler is busy. Temporal then keeps only that."""
+    """Follows the first patch of a resumption with a user's pause, which displaces it in a busy scheduler."""
 
     def relay(self, path, request, call):
         if not path.endswith("PatchSchedule") or FIRST_PATCH not in request:
