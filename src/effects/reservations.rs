@@ -145,6 +145,8 @@ impl Reservations for PollerReservations {
         taken: &[op::Reservation],
     ) -> Vec<op::Reservation> {
         let mut queues = self.queues_of_new_tasks(shard, hints);
+        // A poll from before the seal gets no task, and the start of one would look like a worker's to the export.
+        queues.retain(|queue| !self.directory.has_sealed(&queue.namespace_id));
         for poll in taken.iter().filter(|poll| poll.task.is_none()) {
             let is_covered =
                 |queue: &QueueKey| queue.task_type as i32 == poll.task_type && queue.name == task_queue_of(&poll.queue);

@@ -9,6 +9,7 @@ from datetime import UTC, datetime, timedelta
 from by_hand import COMPLETE, command, event_types, run_task, start_child
 from servers import EVERSTEP, Commands, Everstep, Temporal, eventually
 from temporalio.api.workflowservice.v1 import (
+    PollWorkflowTaskQueueRequest,
     ResetWorkflowExecutionRequest,
     StartWorkflowExecutionRequest,
 )
@@ -120,6 +121,15 @@ def test_an_export_leaves_no_message_in_a_quarantine(tmp_path, monkeypatch):
             asyncio.run(quarantined_export(source, target))
 
 
+async def finish_while_a_worker_polls(commands, client):
+    """A task that is due after the seal does not start for a poll from before."""
+    await client.start_workflow("Later", id="later", task_queue="later", start_delay=timedelta(seconds=8))
+    request = PollWorkflowTaskQueueRequest(namespace=client.namespace, task_queue={"name": "later"}, identity="me")
+    poll = client.workflow_service.poll_workflow_task_queue(request)
+    await asyncio.gather(poll, commands.run("export finish"))
+    assert await event_types(client, "later") == ["WORKFLOW_EXECUTION_STARTED", "WORKFLOW_TASK_SCHEDULED"]
+
+
 async def quarantined_export(source, target):
     commands, client = Commands(source, target, "n"), await Client.connect(source.address, namespace="n")
     await client.start_workflow("Receiver", id="receiver", task_queue="nobody")
@@ -136,7 +146,7 @@ async def quarantined_export(source, target):
     source.restart()
     release = await asyncio.create_subprocess_exec(EVERSTEP, "quarantine", "release", "--all", "--address", source.peer)
     assert await release.wait() == 0
-    await commands.run("export finish")
+    await finish_while_a_worker_polls(commands, client)
     client = await Client.connect(target.address, namespace="n")
     assert (await event_types(client, "receiver")).count("WORKFLOW_EXECUTION_SIGNALED") == 1
 

@@ -34,6 +34,7 @@ pub struct Directory {
     pub watchers: Arc<Watchers>,
     hides_replicas: AtomicBool,
     map: RwLock<Arc<ClusterMap>>,
+    pub(super) namespaces: parking_lot::Mutex<super::namespaces::Cache>,
     /// Makes the local system shard replica apply entries promptly, because its rows are constantly read without a read
     /// barrier.
     system_reader: OnceLock<Reader>,
@@ -75,6 +76,7 @@ impl Directory {
             watchers: Arc::default(),
             hides_replicas: AtomicBool::new(false),
             map: RwLock::default(),
+            namespaces: Default::default(),
             system_reader: OnceLock::new(),
             unchecked_from: RwLock::default(),
             needs_lease: AtomicBool::new(false),

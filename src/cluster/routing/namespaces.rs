@@ -5,12 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use everstep_base::boxed;
-use parking_lot::Mutex;
-use statemachine::{state, tables, Fault, Kv};
+use statemachine::{migration, state, tables, Fault, Kv};
 use tokio::sync::watch;
 use tokio::time::{timeout_at, Instant};
 
-use crate::{RouteError, Router, Target, SYSTEM_SHARD};
+use crate::{Directory, RouteError, Router, Target, SYSTEM_SHARD};
 
 /// Maximum time a lookup waits: for a starting node, and for a read barrier if the namespace is not found locally.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -27,12 +26,11 @@ pub enum NamespaceError {
 
 pub struct Namespaces {
     router: Arc<Router>,
-    cache: Mutex<Cache>,
     opened: watch::Sender<bool>,
 }
 
 #[derive(Default)]
-struct Cache {
+pub(super) struct Cache {
     version: u64,
     by_name: HashMap<String, Arc<state::Namespace>>,
     by_id: HashMap<String, Arc<state::Namespace>>,
@@ -47,7 +45,7 @@ enum Key<'a> {
 
 impl Namespaces {
     pub fn new(router: Arc<Router>) -> Self {
-        Self { router, cache: Mutex::default(), opened: watch::Sender::new(false) }
+        Self { router, opened: watch::Sender::new(false) }
     }
 
     /// Lets lookups proceed, once the cluster's first namespaces exist. Until then lookups wait, because a client that
@@ -79,25 +77,32 @@ impl Namespaces {
     async fn find(&self, key: Key<'_>) -> Result<Arc<state::Namespace>, NamespaceError> {
         let deadline = Instant::now() + LOOKUP_TIMEOUT;
         self.until_open(deadline).await?;
-        if let Some(namespace) = self.find_locally(key)? {
+        if let Some(namespace) = self.router.directory.find_namespace(key)? {
             return Ok(namespace);
         }
         self.router.read(Target::System, deadline).await?;
-        self.find_locally(key)?.ok_or(NamespaceError::NotFound)
+        self.router.directory.find_namespace(key)?.ok_or(NamespaceError::NotFound)
+    }
+}
+
+impl Directory {
+    /// Returns whether this node knows that an export has sealed a namespace.
+    pub fn has_sealed(&self, namespace_id: &str) -> bool {
+        self.find_namespace(Key::Id(namespace_id)).ok().flatten().is_some_and(|row| migration::is_sealed(&row))
     }
 
     /// Reads the cache, then the local replica.
-    fn find_locally(&self, key: Key<'_>) -> Result<Option<Arc<state::Namespace>>, RouteError> {
-        let version = self.router.directory.row_versions.namespaces_version();
-        if let Some(cached) = self.cache.lock().get(version, key) {
+    fn find_namespace(&self, key: Key<'_>) -> Result<Option<Arc<state::Namespace>>, RouteError> {
+        let version = self.row_versions.namespaces_version();
+        if let Some(cached) = self.namespaces.lock().get(version, key) {
             return Ok(Some(cached));
         }
-        let Some(rows) = self.router.directory.local(SYSTEM_SHARD) else {
+        let Some(rows) = self.local(SYSTEM_SHARD) else {
             return Err(RouteError::unavailable("this node is starting"));
         };
         let found = key.read(&rows).map_err(|fault| RouteError::unavailable(fault.to_string()))?.map(Arc::new);
         if let Some(found) = &found {
-            self.cache.lock().insert(version, found);
+            self.namespaces.lock().insert(version, found);
         }
         Ok(found)
     }
