@@ -720,6 +720,14 @@ async def a_waiting_trigger_is_not_taken_for_a_skipped_time(case):
     assert "trigger" in problem["reason"]
 
 
+async def a_paused_schedule_does_not_move_without_its_waiting_times(case):
+    await case.create(policy=BUFFER_ALL, timeout=None)
+    await asyncio.sleep(2 * EVERY.seconds)
+    await case.schedule.pause()
+    (problem,) = (await case.commands.run(*FINISH, code=1))["problems"]
+    assert "it is paused, and has waiting actions" in problem["reason"]
+
+
 async def an_update_cannot_bring_back_a_state_from_before_the_move(case):
     async def update(client, described):
         request = UpdateScheduleRequest(namespace=case.namespace, schedule_id="job", schedule=described.schedule)
@@ -988,6 +996,7 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         times_that_overlap_only_in_a_backfill_are_named,
         those_that_would_have_overlapped_without_workers_are_not,
         a_waiting_trigger_is_not_taken_for_a_skipped_time,
+        a_paused_schedule_does_not_move_without_its_waiting_times,
         an_update_cannot_bring_back_a_state_from_before_the_move,
         a_pause_that_an_update_has_kept_is_named,
         verify_names_what_a_schedule_has_started_after_the_hand_over,

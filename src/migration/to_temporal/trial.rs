@@ -144,20 +144,11 @@ pub async fn report_waiting_actions(
     schedule: &Schedule,
     report: &mut Report,
 ) -> Result<(), Failed> {
-    let reason = match schedule.info().buffer_size > 0 {
-        true if schedule.state().paused => {
-            "it is paused, and moves without its waiting actions; unpause it, and let it catch up"
-        }
-        true if schedule.buffers_one() => "Temporal can start a skipped time after its waiting action; let it catch up",
-        _ => {
-            schedules::lost_actions(source, id, schedule)
-                .await?
-                .into_iter()
-                .for_each(|problem| report.problem(problem));
-            return Ok(());
-        }
-    };
-    report.problem(Problem::new("schedule", id, reason));
+    let reason = "Temporal can start a skipped time after its waiting action; let it catch up";
+    let may_start_another = schedule.info().buffer_size > 0 && schedule.buffers_one();
+    let lost = schedules::lost_actions(source, id, schedule).await?;
+    let problem = lost.or_else(|| may_start_another.then(|| Problem::new("schedule", id, reason)));
+    problem.into_iter().for_each(|problem| report.problem(problem));
     Ok(())
 }
 
