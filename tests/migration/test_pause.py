@@ -348,7 +348,7 @@ async def an_update_during_the_pause_loses_no_time(source, commands):
     assert (await schedule.describe()).schedule.state.paused
     await asyncio.sleep(5)
     await schedule.update(lambda it: sdk.ScheduleUpdate(it.description.schedule))
-    await commands.run("import undo", "--yes")
+    assert "if that update was meant to pause it" in await commands.run("import undo", "--yes", code=1)
     resumed = datetime.now(UTC)
 
     async def has_every_time():
