@@ -56,7 +56,7 @@ pub struct Latest {
     pub running_since: i64,
     /// The attempt before it has timed out.
     pub follows_timeout: bool,
-    /// When the attempt before it has ended, or `None` if the activity has.
+    /// When the attempt before it has timed out, 0 if that is unknown, or `None` if the activity has ended.
     follows_since: Option<i64>,
 }
 
@@ -81,7 +81,6 @@ impl Latest {
     pub fn running_at(&self, time: i64) -> Option<i32> {
         match self.follows_since.filter(|_| self.running_since == 0) {
             None => Some(self.number),
-            // Older servers do not show that time.
             Some(since) => (self.follows_timeout && !(1..=time).contains(&since)).then_some(self.number - 1),
         }
     }
@@ -102,8 +101,8 @@ pub fn latest(run: &Described, history: &[HistoryEvent], moved: usize) -> BTreeM
         }
     }
     for it in run.rest.pending_activities.iter().filter(|_| run.is_open()) {
-        let since = Some(time_of(it.last_attempt_complete_time));
-        let attempt = Latest::new(it.attempt, started(it), it.last_failure.as_ref(), since);
+        // A timeout leaves `last_attempt_complete_time` as an earlier failure has set it.
+        let attempt = Latest::new(it.attempt, started(it), it.last_failure.as_ref(), Some(0));
         latest.extend(scheduled.get(&it.activity_id).map(|id| (*id, attempt)));
     }
     latest.retain(|id, _| *id <= moved as i64);

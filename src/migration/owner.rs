@@ -10,7 +10,7 @@ use anyhow::{ensure, Context};
 use proto::everstep::migration::v1::{op::Kind, Seal, Unseal};
 use proto::temporal::api::namespace::v1::UpdateNamespaceInfo;
 use proto::temporal::api::workflowservice::v1::UpdateNamespaceRequest;
-use statemachine::state::migration::Stage;
+use statemachine::state::{migration::Stage, Namespace};
 use tokio::time::Instant;
 
 use super::condition::{Condition, EXPIRY};
@@ -170,7 +170,7 @@ pub async fn reopen(source: &Server, target: &Server, own: i64, wait: Wait) -> a
         return Ok(Some(own));
     }
     if source.is_everstep() {
-        source.change_migration(Kind::Unseal(Unseal { successor: own })).await?;
+        unseal(source, own).await?;
     } else if successor(source).await? == Some(own) && !is_cut_for(source, own).await? {
         put_data(&while_successor(source, [None, Some(own)]), SUCCESSOR_KEY, String::new()).await?;
     }
@@ -179,6 +179,18 @@ pub async fn reopen(source: &Server, target: &Server, own: i64, wait: Wait) -> a
         resume(source, false, wait).await?;
     }
     Ok(successor)
+}
+
+async fn unseal(source: &Server, own: i64) -> anyhow::Result<Namespace> {
+    let was_sealed = successor(source).await?.is_some();
+    let row = source.change_migration(Kind::Unseal(Unseal { successor: own })).await?;
+    if was_sealed && row.migration.is_none() {
+        eprintln!(
+            "ended the seal, which has refused heartbeats and results as an outage would; not checked: which activities and \
+             workflows have timed out for that, or run again"
+        );
+    }
+    Ok(row)
 }
 
 /// Lets a source serve again, whoever has taken over by now.
@@ -196,7 +208,7 @@ pub async fn reopen_by_force(source: &Server) -> anyhow::Result<()> {
         }
     }
     if source.is_everstep() {
-        let row = closed.change_migration(Kind::Unseal(Unseal { successor: 0 })).await?;
+        let row = unseal(&closed, 0).await?;
         ensure!(
             row.migration.is_none(),
             "{source} has only a copy of the namespace, from an unfinished import or from files"

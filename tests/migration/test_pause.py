@@ -6,7 +6,7 @@ import time
 from datetime import UTC, datetime, timedelta
 
 import pytest
-from by_hand import COMPLETE, event_types, poll_activity, run_task, schedule_activity, take_activity
+from by_hand import COMPLETE, event_types, poll_activity, run_task, schedule_activity, take, take_activity
 from held import Held, Kept
 from older import Older
 from servers import PATIENCE, Commands, Everstep, Temporal, copy_again, eventually, namespaces
@@ -224,6 +224,31 @@ async def verify_doubts_an_attempt_that_is_retried_without_its_result(source, co
     assert "retries an attempt" in await doubt(commands)
 
 
+async def verify_doubts_a_later_attempt_that_is_retried_too(source, commands):
+    options = {"start_to_close_timeout": {"seconds": 45}, "retry_policy": {"initial_interval": {"seconds": 1}}}
+    token = await run_activity(source, schedule_activity("orders", **options), identity="me")
+    await source.get_async_activity_handle(task_token=token).fail(RuntimeError("declined"))
+    await take_activity(source, "orders")
+    await commands.run("import finish", "--workers-stop-together", "--let-activities-time-out")
+    await take_activity(await Client.connect(commands.own.address, namespace=source.namespace), "orders")
+
+    async def is_retried_at_the_source():
+        (pending,) = (await source.get_workflow_handle("order").describe()).raw_description.pending_activities
+        return pending.attempt == 3
+
+    await eventually(is_retried_at_the_source)
+    assert "retries an attempt" in await doubt(commands)
+
+
+async def verify_doubts_a_workflow_task_without_a_result(source, commands):
+    await source.start_workflow("Order", id="order", task_queue="orders", task_timeout=timedelta(seconds=2))
+    poll = api.PollWorkflowTaskQueueRequest(namespace=source.namespace, task_queue={"name": "orders"})
+    await take(source.workflow_service.poll_workflow_task_queue, poll)
+    await eventually(lambda: has_workflows(source))
+    await commands.run("import finish")
+    assert "local activities" in await doubt(commands)
+
+
 async def verify_accepts_an_attempt_that_has_failed_at_the_target(source, commands):
     token = await run_activity(source, schedule_activity("orders"), identity="me")
     await commands.run("import finish", "--workers-stop-together")
@@ -376,6 +401,8 @@ def test_an_import_neither_doubles_nor_loses_activities_or_times(tmp_path):
         verify_finds_a_worker_of_a_failing_workflow,
         verify_finds_an_attempt_that_has_failed_on_temporal,
         verify_doubts_an_attempt_that_is_retried_without_its_result,
+        verify_doubts_a_later_attempt_that_is_retried_too,
+        verify_doubts_a_workflow_task_without_a_result,
         verify_doubts_a_workflow_that_has_timed_out_without_workers,
         verify_doubts_a_workflow_that_was_deleted_on_temporal,
         verify_doubts_a_schedule_that_was_ended_on_temporal,

@@ -19,6 +19,8 @@ const RETRIED: &str =
     "the target retries an attempt that may have been running at the hand-over, and may have done its work";
 const ABANDONED: &str = "an attempt was running at the hand-over, and the target does not show how it has ended";
 const NEAR_TIMEOUT: &str = "a timeout has passed close to the hand-over, perhaps for lack of workers";
+const LOST_TASK: &str =
+    "a workflow task has timed out close to the hand-over, so local activities that it has run may run again";
 const UNKNOWN_USE: &str =
     "an activity has timed out at the source since the hand-over, so a late heartbeat or failure there no longer shows";
 /// For so long before and after the last `finish` began, workers may have been stopped for the move.
@@ -60,14 +62,18 @@ impl Run<'_> {
     /// Returns why the run cannot be vouched for.
     pub fn doubt(&self) -> Option<&'static str> {
         let (Phase::Finished(cut) | Phase::Cut(cut)) = self.phase else { return None };
-        let mut near = self.copied.iter().filter(|event| time_of(event.event_time).abs_diff(cut) < PAUSE_MAX);
-        let has_timed_out = near.any(|event| match &event.attributes {
+        let near = self.copied.iter().filter(|event| time_of(event.event_time).abs_diff(cut) < PAUSE_MAX);
+        let has_timed_out = near.clone().any(|event| match &event.attributes {
             Some(Attributes::ActivityTaskTimedOutEventAttributes(end)) => end.scheduled_event_id <= self.moved as i64,
             _ => event.event_type() == EventType::WorkflowExecutionTimedOut,
         });
+        let has_lost_task = near.take_while(|event| event.event_id <= self.moved as i64).any(|event| {
+            matches!(&event.attributes, Some(Attributes::WorkflowTaskTimedOutEventAttributes(end)) if end.started_event_id > 0)
+        });
         let mut later = self.history.iter().skip(self.moved);
         let is_unknown = !self.migration.source.is_everstep() && later.any(attempts::hides_last_use);
-        self.doubt_of_attempts().or(has_timed_out.then_some(NEAR_TIMEOUT)).or(is_unknown.then_some(UNKNOWN_USE))
+        let doubts = [(has_timed_out, NEAR_TIMEOUT), (is_unknown, UNKNOWN_USE), (has_lost_task, LOST_TASK)];
+        self.doubt_of_attempts().or(doubts.into_iter().find_map(|(applies, doubt)| applies.then_some(doubt)))
     }
 
     fn doubt_of_attempts(&self) -> Option<&'static str> {
