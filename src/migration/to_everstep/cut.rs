@@ -133,6 +133,9 @@ async fn hand_over(
     let turn = Turn::take(&claimed.source).await?;
     late::require_none(&migration.source).await?;
     turn.await_interrupted().await;
+    // Until it is sealed, an Everstep source serves its workers, and `verify` must not take them for late ones.
+    let is_serving = migration.source.is_everstep() && owner::successor(&migration.source).await?.is_none();
+    let began = if is_serving { now() } else { began };
     let prepared = async {
         let guarded = migration.through(turn.server.clone(), claimed.target.clone());
         // Workers and clients may use an Everstep source until its seal is in force.
