@@ -294,6 +294,15 @@ async def verify_doubts_a_schedule_that_was_ended_on_temporal(source, commands):
     assert "deleted at the source" in await doubt(commands)
 
 
+async def verify_doubts_a_schedule_that_was_paused_again_on_temporal(source, commands):
+    schedule = await create_schedule(source, "one", Overlap.SKIP, timedelta(seconds=10))
+    await schedule.pause(note="in time")
+    await commands.run("import finish")
+    await commands.run("import verify")
+    await schedule.pause(note="too late")
+    assert "another note" in await doubt(commands)
+
+
 async def verify_doubts_an_activity_that_was_paused_on_temporal(source, commands):
     await let_activity_wait(source)
     await commands.run("import finish")
@@ -406,6 +415,7 @@ def test_an_import_neither_doubles_nor_loses_activities_or_times(tmp_path):
         verify_doubts_a_workflow_that_has_timed_out_without_workers,
         verify_doubts_a_workflow_that_was_deleted_on_temporal,
         verify_doubts_a_schedule_that_was_ended_on_temporal,
+        verify_doubts_a_schedule_that_was_paused_again_on_temporal,
         verify_doubts_an_activity_that_was_paused_on_temporal,
         verify_accepts_an_attempt_that_has_failed_at_the_target,
         a_waiting_backfill_is_not_taken_for_a_skipped_time,

@@ -132,12 +132,13 @@ async fn compare_schedules(
     let given_up = if phase == Phase::Copying { Default::default() } else { given_up::recorded(target).await? };
     let ids = BTreeSet::from_iter([schedules::ids(source).await?, schedules::ids(target).await?].into_iter().flatten());
     for id in ids {
+        let because = |reason: &str| Problem::new("schedule", &id, reason);
         let copy = schedules::describe(target, &id).await?;
         let Some(original) = schedules::describe(source, &id).await? else {
             match (phase, copy) {
-                (Phase::Copying, Some(_)) => report.problem(Problem::new("schedule", &id, "only the target has it")),
+                (Phase::Copying, Some(_)) => report.problem(because("only the target has it")),
                 (Phase::Finished(cut), Some(copy)) if time_of(copy.info().create_time) <= cut => {
-                    report.uncertain(Problem::new("schedule", &id, DELETED))
+                    report.uncertain(because(DELETED))
                 }
                 _ => {}
             }
@@ -150,45 +151,43 @@ async fn compare_schedules(
             .filter(|time| copy.as_ref().map(last_change) != Some(*time))
             .unwrap_or_default();
         match copy {
-            None => report.problem(Problem::new("schedule", &id, "the target does not have it")),
-            Some(_) if phase == Phase::Copying && (original.pause.is_some() || original.is_resuming()) => report
-                .problem(Problem::new(
-                    "schedule",
-                    &id,
-                    "`finish` has paused it at the source, and nothing has resumed it fully",
-                )),
+            None => report.problem(because("the target does not have it")),
+            Some(_) if phase == Phase::Copying && (original.pause.is_some() || original.is_resuming()) => {
+                report.problem(because("`finish` has paused it at the source, and nothing has resumed it fully"))
+            }
             Some(copy) if phase == Phase::Copying && essence(&copy) != essence(&original) => {
-                report.problem(Problem::new("schedule", &id, "it differs"))
+                report.problem(because("it differs"))
             }
             Some(_) if phase != Phase::Copying && !original.is_paused() => {
-                report.problem(Problem::new("schedule", &id, "it is running at the source too"));
+                report.problem(because("it is running at the source too"));
             }
             Some(_) if matches!(phase, Phase::Finished(cut) | Phase::Cut(cut) if changed > cut && changed > schedules::moved_at(source, &id, &original, cut).await?) =>
             {
-                report.problem(Problem::new("schedule", &id, "it was updated at the source after the hand-over"));
+                report.problem(because("it was updated at the source after the hand-over"));
             }
             Some(copy) if phase != Phase::Copying && copy.pause.is_some() && !copy.state().paused => {
-                report.problem(Problem::new("schedule", &id, "the migration has left it paused at the target"));
+                report.problem(because("the migration has left it paused at the target"));
             }
             Some(copy) if copy.is_resuming() => {
-                report.problem(Problem::new(
-                    "schedule",
-                    &id,
-                    "the migration has not made up for all its times at the target",
-                ));
+                report.problem(because("the migration has not made up for all its times at the target"));
             }
             Some(_) if given_up.contains(&id) => report.problem(given_up::problem(&id)),
             Some(_) if matches!(phase, Phase::Finished(cut) if schedules::has_late_actions(source, &id, &original, cut).await?) =>
             {
-                report.problem(Problem::new("schedule", &id, "the target lacks a trigger or a backfill"));
+                report.problem(because("the target lacks a trigger or a backfill"));
             }
-            Some(copy) if original.state().paused && !copy.is_paused() => report.uncertain(Problem::new(
-                "schedule",
-                &id,
-                "a user has paused it at the source, or resumed it at the target",
-            )),
+            Some(copy) if original.state().paused && !copy.is_paused() => {
+                report.uncertain(because("a user has paused it at the source, or resumed it at the target"))
+            }
+            Some(copy)
+                if !source.is_everstep()
+                    && original.is_paused_by_user()
+                    && copy.state().notes != original.state().notes =>
+            {
+                report.uncertain(because("it is paused with another note on each side"))
+            }
             Some(copy) if is_recovered && essence(&copy) != essence(&original) => {
-                report.uncertain(Problem::new("schedule", &id, "it differs, by a later update or by the recovery"))
+                report.uncertain(because("it differs, by a later update or by the recovery"))
             }
             Some(_) => report.count("schedules", 1),
         }
