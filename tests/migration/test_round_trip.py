@@ -187,7 +187,8 @@ async def move_back(application, temporal, cluster):
 
     await eventually(activities_have_ended)
     await with_kills(commands, cluster, "export finish", within=(1, 9))
-    await commands.run("export verify")
+    doubts = (await commands.run("export verify", "--allow-uncertain"))["problems"]
+    assert all("a workflow task has timed out" in it["reason"] for it in doubts), "a killed leader can lose only those"
     await application.point_at(temporal)
 
 

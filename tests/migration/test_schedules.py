@@ -1042,6 +1042,7 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
             for source, cases in ((temporal, on_temporal), (everstep, on_everstep)):
                 for case in cases:
                     group.create_task(case(Case(source, target, temporal, case.__name__, everstep)))
+                    await asyncio.sleep(0.15)  # Temporal starts the schedulers of only ten namespaces in a second.
 
     with (
         Temporal(tmp_path / "temporal", *namespaces(on_temporal), can_import=True) as temporal,
