@@ -1036,12 +1036,21 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         a_backfill_in_progress_is_refused,
     ]
 
+    async def run(case, source, places):
+        """Temporal's development server cannot keep up with the schedules of all cases."""
+        async with places:
+            await case(Case(source, target, temporal, case.__name__, everstep))
+            with contextlib.suppress(RPCError):
+                client = await Client.connect(temporal.address, namespace=case.__name__)
+                await client.get_schedule_handle("job").delete()
+
     async def run_at_once():
         asyncio.get_running_loop().set_default_executor(concurrent.futures.ThreadPoolExecutor(32))
+        places = asyncio.Semaphore(36)
         async with asyncio.TaskGroup() as group:
-            for source, cases in ((temporal, on_temporal), (everstep, on_everstep)):
+            for source, cases in ((everstep, on_everstep), (temporal, on_temporal)):
                 for case in cases:
-                    group.create_task(case(Case(source, target, temporal, case.__name__, everstep)))
+                    group.create_task(run(case, source, places))
                     await asyncio.sleep(0.15)  # Temporal starts the schedulers of only ten namespaces in a second.
 
     with (
