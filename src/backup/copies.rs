@@ -4,6 +4,7 @@
 //! Snapshots are copied independently of these rounds, so that a slow snapshot upload does not delay the logs.
 
 use std::collections::BTreeMap;
+use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,7 +26,7 @@ use super::{Source, Storage, StoredCluster};
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum attempts of `create`, which starts over if logs are purged or objects are lost while it runs.
 const ATTEMPTS_MAX: usize = 3;
-/// A round that a split interrupts is repeated for so long, at this interval.
+/// A copy that a split interrupts is repeated for so long after the latest split, at this interval.
 const SPLIT_TIMEOUT: Duration = Duration::from_secs(5);
 const SPLIT_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Longest wait for a shard's time to catch up with the other shards.
@@ -140,17 +141,7 @@ impl Copies {
     pub async fn create(&self) -> anyhow::Result<i64> {
         *self.checks.lock().await = FileChecks::new(u64::MAX);
         for _ in 0..ATTEMPTS_MAX {
-            self.copy_logs(Round::Changes).await?;
-            let logs = async {
-                loop {
-                    tokio::time::sleep(LOG_INTERVAL).await;
-                    self.copy_logs(Round::Changes).await?;
-                }
-            };
-            tokio::select! {
-                copied = self.repair_and_copy_snapshots() => copied?,
-                failed = logs => return failed,
-            }
+            self.across_splits(|| self.copy_snapshots_and_logs()).await?;
             let moment = self.copy_logs(Round::Complete).await?;
             self.list_again().await?;
             if self.known().stored.can_restore(moment) {
@@ -158,6 +149,20 @@ impl Copies {
             }
         }
         bail!("logs are purged, or the storage loses objects, faster than snapshots can be copied: use a higher --rate")
+    }
+
+    async fn copy_snapshots_and_logs(&self) -> anyhow::Result<()> {
+        self.copy_logs(Round::Changes).await?;
+        let logs = async {
+            loop {
+                tokio::time::sleep(LOG_INTERVAL).await;
+                self.copy_logs(Round::Changes).await?;
+            }
+        };
+        tokio::select! {
+            copied = self.repair_and_copy_snapshots() => copied,
+            failed = logs => failed,
+        }
     }
 
     /// Returns the gaps that have appeared since the last call.
@@ -176,20 +181,30 @@ impl Copies {
 
     /// Copies everything that was committed before the call. Returns the latest time that a shard has reached.
     pub(super) async fn copy_logs(&self, round: Round) -> anyhow::Result<i64> {
-        let begun = Instant::now();
-        while begun.elapsed() < SPLIT_TIMEOUT {
-            let error = match self.copy_round(round).await {
+        self.across_splits(|| self.copy_round(round)).await
+    }
+
+    /// Repeats a copy that fails while the cluster splits a shard, because that removes the shard's replicas.
+    async fn across_splits<T, F: Future<Output = anyhow::Result<T>>>(&self, copy: impl Fn() -> F) -> anyhow::Result<T> {
+        let mut until = Instant::now() + SPLIT_TIMEOUT;
+        loop {
+            let known = self.source.description().splits.len();
+            let error = match copy().await {
                 Err(error) => error,
                 copied => return copied,
             };
-            let is_refreshed = self.source.refresh().await.is_ok();
-            let has_split = self.source.description().splits.len() > self.known().stored.splits.len();
-            if !is_refreshed || !(has_split || self.source.is_splitting()) {
+            if self.source.refresh().await.is_err() {
+                return Err(error);
+            }
+            let splits = self.source.description().splits.len();
+            let is_unsettled = self.source.is_splitting() || splits > self.known().stored.splits.len();
+            if splits > known {
+                until = Instant::now() + SPLIT_TIMEOUT;
+            } else if !is_unsettled || Instant::now() >= until {
                 return Err(error);
             }
             tokio::time::sleep(SPLIT_RETRY_DELAY).await;
         }
-        self.copy_round(round).await
     }
 
     /// Records the cluster's new splits, before any object of their children is stored.

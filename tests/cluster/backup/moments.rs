@@ -125,3 +125,20 @@ async fn a_frozen_cluster_serves_reads_and_refuses_writes_and_ticks() {
     frozen.shutdown().await;
     site.node.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backups_are_made_while_shards_are_split() {
+    let site = Site::start(|config| config.data_shards = 1).await;
+    let mut split = tokio::process::Command::new(env!("CARGO_BIN_EXE_everstep"));
+    split.args(["cluster", "shards", "6", "--address", &site.node.server().node_status().peer_address]);
+    let (mut split, mut rounds) = (split.stdout(std::process::Stdio::null()).spawn().expect("it runs"), 0);
+    while split.try_wait().expect("it is a child").is_none() {
+        rounds += 1;
+        site.fill(&format!("round-{rounds}"), 10).await;
+        site.create();
+    }
+    assert!(split.wait().await.expect("it has ended").success() && rounds > 0);
+    let verified = site.backup(&["verify"]);
+    assert!(verified.is_ok, "{verified:?}");
+    site.node.shutdown().await;
+}
