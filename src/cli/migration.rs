@@ -105,18 +105,27 @@ struct Servers<R: Remote> {
     /// after its deadline, it can pause a schedule, repeat its times, or close or reopen a task queue.
     #[arg(long)]
     trust_deadlines: bool,
+    /// Let `finish` and `undo` go on although an earlier one has named something as uncertain. Pass it once you have seen to that.
+    #[arg(long)]
+    acknowledge_uncertain: bool,
+    /// Let a schedule with a limit skip the times of a pause on Temporal that cannot start at once. Later times get their actions.
+    #[arg(long)]
+    let_schedules_skip: bool,
 }
 
 impl<R: Remote> Servers<R> {
     async fn connect(&self, is_own: bool, rate: Option<u32>) -> anyhow::Result<Server> {
-        if is_own {
-            return self.own.connect(rate).await;
-        }
+        let mut server = if is_own { self.own.connect(rate).await? } else { self.connect_remote(rate).await? };
+        server.trusts_deadlines = self.trust_deadlines && !is_own;
+        server.acknowledges_uncertain = self.acknowledge_uncertain;
+        server.lets_schedules_skip = self.let_schedules_skip;
+        Ok(server)
+    }
+
+    async fn connect_remote(&self, rate: Option<u32>) -> anyhow::Result<Server> {
         let connected = async {
             let (address, connector) = self.remote.connector()?;
-            let mut server = Server::connect(address, &connector, &self.own.namespace, rate).await?;
-            server.trusts_deadlines = self.trust_deadlines;
-            anyhow::Ok(server)
+            Server::connect(address, &connector, &self.own.namespace, rate).await
         };
         // Errors name the flags of this cluster's connection, which have a prefix for the other server.
         connected.await.map_err(|error| {

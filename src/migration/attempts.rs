@@ -49,6 +49,10 @@ pub fn started(info: &PendingActivityInfo) -> i64 {
     }
 }
 
+pub fn is_timeout(failure: Option<&Failure>) -> bool {
+    matches!(failure.and_then(|failure| failure.failure_info.as_ref()), Some(FailureInfo::TimeoutFailureInfo(_)))
+}
+
 /// The latest attempt of an activity.
 pub struct Latest {
     pub number: i32,
@@ -62,9 +66,7 @@ pub struct Latest {
 
 impl Latest {
     fn new(number: i32, running_since: i64, last_failure: Option<&Failure>, follows_since: Option<i64>) -> Self {
-        let failure = last_failure.and_then(|failure| failure.failure_info.as_ref());
-        let follows_timeout = matches!(failure, Some(FailureInfo::TimeoutFailureInfo(_)));
-        Self { number: number.max(1), running_since, follows_timeout, follows_since }
+        Self { number: number.max(1), running_since, follows_timeout: is_timeout(last_failure), follows_since }
     }
 
     pub fn of_standalone(row: &Activity, is_open: bool) -> Self {

@@ -26,6 +26,7 @@ mod late;
 mod limits;
 mod lists;
 mod messages;
+mod outage;
 mod owner;
 mod progress;
 mod records;
@@ -39,6 +40,7 @@ mod standalone;
 mod to_everstep;
 mod to_temporal;
 mod turn;
+mod uncertain;
 mod verify;
 mod version;
 mod workers;
@@ -149,6 +151,9 @@ impl Migration {
     pub async fn finish(self: &Arc<Self>, concessions: Concessions) -> anyhow::Result<Report> {
         version::require_exportable(&self.source)?;
         archive::flush_source(self).await?;
+        if !self.source.is_everstep() || owner::successor(&self.source).await?.is_none() {
+            owner::require_no_harm(&self.source, self.source.time()).await?;
+        }
         match self.target.is_everstep() {
             true => to_everstep::finish(self, concessions).await,
             false => to_temporal::finish(self, concessions).await,

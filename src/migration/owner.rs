@@ -17,7 +17,7 @@ use super::condition::{Condition, EXPIRY};
 use super::schedules::Wait;
 use super::server::{Failed, Server};
 use super::turn::{self, Turn};
-use super::{fence, late, schedules, Migration};
+use super::{fence, late, outage, schedules, uncertain, Migration};
 
 /// Prefix of the keys that migrations write into the data of Temporal's namespaces.
 pub const KEY_PREFIX: &str = "everstep-";
@@ -97,9 +97,19 @@ pub async fn require_no_other(migration: &Migration, own: Option<i64>) -> anyhow
     Ok(())
 }
 
-/// Closes the namespace of an Everstep cluster to workers and clients. Returns the cut's time, if there is one.
-pub async fn seal(source: &Server, successor: i64, cut: bool) -> anyhow::Result<i64> {
-    let sealed = source.change_migration(Kind::Seal(Seal { cut, successor })).await?;
+/// Closes the namespace of an Everstep cluster to workers and clients, for the copy `own`. Its data cannot change afterwards.
+pub async fn seal(Migration { source, target, .. }: &Migration, own: i64) -> anyhow::Result<()> {
+    if source.migration().await?.namespace.is_some_and(|row| row.migration.is_none()) {
+        let cluster = target.cluster().map(|uuid| (CLUSTER_KEY, uuid.into()));
+        put_all_data(source, cluster.into_iter().chain([(outage::KEY, outage::beginning(source))])).await?;
+    }
+    source.change_migration(Kind::Seal(Seal { cut: false, successor: own })).await?;
+    Ok(())
+}
+
+/// Fixes the cut of a sealed namespace, and returns its time.
+pub async fn cut_seal(source: &Server, own: i64) -> anyhow::Result<i64> {
+    let sealed = source.change_migration(Kind::Seal(Seal { cut: true, successor: own })).await?;
     Ok(sealed.migration.map_or(0, |migration| migration.cut_time))
 }
 
@@ -107,7 +117,7 @@ pub async fn seal(source: &Server, successor: i64, cut: bool) -> anyhow::Result<
 /// how its own copies of the runs end.
 pub async fn cut(source: &Server, own: i64) -> anyhow::Result<()> {
     if source.is_everstep() {
-        seal(source, own, true).await?;
+        cut_seal(source, own).await?;
     } else if successor(source).await? == Some(own) && !is_cut_for(source, own).await? {
         put_data(source, CUT_KEY, own.to_string()).await?;
     }
@@ -139,14 +149,6 @@ async fn has_begun_elsewhere(source: &Server, target: &Server, own: i64) -> anyh
 pub async fn record_successor(Migration { source, target, .. }: &Migration, own: i64) -> Result<(), Failed> {
     let data = [(SUCCESSOR_KEY, own.to_string()), (CLUSTER_KEY, target.cluster().unwrap_or_default().into())];
     put_all_data(&while_successor(source, [None, Some(own)]), data).await
-}
-
-/// Seals an Everstep source for the copy `own` in the target's cluster. The namespace's data cannot change afterwards.
-pub async fn seal_for_cluster(Migration { source, target, .. }: &Migration, own: i64) -> anyhow::Result<()> {
-    if source.migration().await?.namespace.is_some_and(|row| row.migration.is_none()) {
-        put_data(source, CLUSTER_KEY, target.cluster().unwrap_or_default().into()).await?;
-    }
-    seal(source, own, false).await.map(drop)
 }
 
 pub async fn put_data(server: &Server, key: &str, value: String) -> Result<(), Failed> {
@@ -181,16 +183,34 @@ pub async fn reopen(source: &Server, target: &Server, own: i64, wait: Wait) -> a
     Ok(successor)
 }
 
+/// Prints what remains to be done after a `finish` has reopened the source, so that its own error stands last.
+pub fn report_give_up<T>(reopened: anyhow::Result<T>) {
+    match reopened {
+        Ok(_) => {}
+        Err(error) if error.is::<uncertain::Unacknowledged>() => eprintln!("{error:#}"),
+        Err(error) => eprintln!(
+            "The source may still be sealed, or have paused schedules or closed task queues, until you run `finish` or `undo`: {error:#}"
+        ),
+    }
+}
+
 async fn unseal(source: &Server, own: i64) -> anyhow::Result<Namespace> {
-    let was_sealed = successor(source).await?.is_some();
+    let is_undated =
+        successor(source).await?.is_some() && data(source, outage::KEY).await?.is_none_or(|it| it.is_empty());
     let row = source.change_migration(Kind::Unseal(Unseal { successor: own })).await?;
-    if was_sealed && row.migration.is_none() {
-        eprintln!(
-            "ended the seal, which has refused heartbeats and results as an outage would; not checked: which activities and \
-             workflows have timed out for that, or run again"
-        );
+    if is_undated && row.migration.is_none() {
+        let finding =
+            "the seal stems from a restore or an older command, so it is unknown which work has timed out for it";
+        uncertain::name(source, finding.into()).await?;
     }
     Ok(row)
+}
+
+/// Fails for what a migration may have lost or repeated at a source that has been open `since` that time, until the operator
+/// acknowledges it.
+pub async fn require_no_harm(source: &Server, since: i64) -> anyhow::Result<()> {
+    outage::name_harm(source, since).await?;
+    uncertain::require_acknowledged(source).await
 }
 
 /// Lets a source serve again, whoever has taken over by now.
@@ -226,7 +246,7 @@ pub async fn reopen_by_force(source: &Server) -> anyhow::Result<()> {
 /// Takes back what `finish` has done to the source's task queues and schedules. If the target `may_open_later`, this also outlasts
 /// the request for that.
 async fn resume(source: &Server, may_open_later: bool, wait: Wait) -> anyhow::Result<()> {
-    let open = while_successor(source, [None]);
+    let (open, since) = (while_successor(source, [None]), source.time());
     if !source.is_everstep() && !all_data(source).await?.keys().any(|key| key.starts_with(KEY_PREFIX)) {
         // No `finish` has written to this namespace's data, or may.
         let ids = schedules::ids(source).await?;
@@ -234,7 +254,8 @@ async fn resume(source: &Server, may_open_later: bool, wait: Wait) -> anyhow::Re
             turn::await_expiry(source, Instant::now() + EXPIRY).await;
         }
         // Nothing would tell a waiting command of a later `finish`.
-        return schedules::resume_all(&open, ids, Wait::Briefly).await?.require_clear();
+        schedules::resume_all(&open, ids, Wait::Briefly).await?.require_all()?;
+        return Ok(uncertain::require_no_new(source).await?);
     }
     let (turn, ids) = (Turn::take(&open).await?, schedules::ids(source).await);
     if may_open_later || !ids.as_ref().is_ok_and(Vec::is_empty) || !fence::recorded(source).await?.is_empty() {
@@ -245,5 +266,6 @@ async fn resume(source: &Server, may_open_later: bool, wait: Wait) -> anyhow::Re
     let outcome = schedules::resume_all(&turn.server, ids?, wait).await?;
     reopened?;
     turn.end_after(&outcome).await;
-    outcome.require_clear()
+    let harmless = require_no_harm(&open, since).await.context("the source is open");
+    outcome.require_all().and(harmless)
 }

@@ -259,7 +259,7 @@ def test_a_restore_to_an_earlier_moment_seals_what_was_exported_later(tmp_path):
         source.cli(f"{start} back")
         run(target, source, "guest", "finish", code=1)
         run(source, target, "gone", "verify")
-        run(source, target, "gone", "undo", "--force", "--yes")
+        assert "stems from a restore" in run(source, target, "gone", "undo", "--force", "--yes", code=1)
         source.cli(f"{start} gone")
         back_up(source, storage)
         assert (

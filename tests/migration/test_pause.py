@@ -464,15 +464,22 @@ async def an_overlap_is_refused_before_a_schedule_is_paused(source, commands):
     assert (await schedule.describe()).raw_description.conflict_token == before
 
 
-async def the_times_of_a_refused_export_outlast_later_pauses(source, commands):
+async def a_running_activity_is_refused_before_the_seal(source, commands):
     await run_activity(source, schedule_activity("orders"))
+    errors = await commands.run("export finish", code=1)
+    assert "--restart-activities" in errors and "its seal" not in errors
+
+
+async def the_times_of_a_refused_export_outlast_later_pauses(source, commands):
+    await source.start_activity("Pay", id="pay", task_queue="nobody", start_to_close_timeout=timedelta(hours=1))
     intervals = {"even": timedelta(seconds=1), "jittered": timedelta(seconds=2)}
     schedules = [
         await create_schedule(source, "even", Overlap.BUFFER_ALL, intervals["even"]),
         await create_schedule(source, "jittered", Overlap.BUFFER_ALL, intervals["jittered"], jitter=timedelta(hours=1)),
     ]
     for _ in range(2):
-        assert "--restart-activities" in await commands.run("export finish", "--overlap-schedules", code=1)
+        (problem,) = (await commands.run("export finish", "--overlap-schedules", code=1))["problems"]
+        assert problem["id"] == "pay"
     resumed = datetime.now(UTC)
 
     async def starts_each_time_once(schedule):
@@ -515,6 +522,7 @@ async def what_another_cluster_does_not_get_is_named(source, commands):
 def test_an_export_loses_no_waiting_action_unnoticed(tmp_path):
     cases = [
         an_overlap_is_refused_before_a_schedule_is_paused,
+        a_running_activity_is_refused_before_the_seal,
         the_times_of_a_refused_export_outlast_later_pauses,
         what_temporal_does_not_get_is_named,
     ]

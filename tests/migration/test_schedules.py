@@ -29,7 +29,7 @@ FAIL = {
 FINISH, UNDO = ["import finish"], ["import undo", "--yes"]
 DELAYED = "abcdefghijklmnop"
 LAGGING = ["a", "b", "c", "d"]
-TRUST = "--trust-deadlines"
+TRUST, ACKNOWLEDGE, LET_SKIP = "--trust-deadlines", "--acknowledge-uncertain", "--let-schedules-skip"
 CHANGED = "a user has changed its spec, overlap policy or limit"
 FIRST_PATCH, LAST_PATCH = b"Being resumed", b"Resumed by everstep"
 
@@ -99,9 +99,9 @@ class Case:
             relay.is_released.set()
             assert await asyncio.to_thread(relay.has_passed.wait, PATIENCE)
 
-    async def pause(self, method="PatchSchedule", **options):
+    async def pause(self, method="PatchSchedule", flags=(), **options):
         await self.create(**options)
-        async with self.killed(FINISH, method):
+        async with self.killed([*FINISH, *flags], method):
             pass
 
     async def assert_each_time_has_run_once(self, count=None, keep=bool):
@@ -258,6 +258,8 @@ async def an_export_hands_over_before_it_waits_for_a_delayed_time(case):
     await (await Client.connect(case.temporal.address, namespace=case.namespace)).get_schedule_handle("job").unpause()
     assert "has yet to resume" in str(await commands.run("export verify", code=1))
     assert "skips the times from" in await commands.run("export finish", code=1)
+    assert "skips the times from" in str(await commands.run("export verify", code=1))
+    await commands.run("export finish", ACKNOWLEDGE)
     await commands.run("export verify")
 
 
@@ -501,19 +503,45 @@ async def an_export_does_not_end_while_a_schedule_may_be_created(case):
 
 
 async def take_over(case, step, then=()):
+    assert (await case.state()).paused  # Temporal would drop a pause that it has not handled before the unpause.
     await asyncio.sleep(3)
     await case.schedule.unpause()
+    assert not (await case.state()).paused
     for signal in then:
         await case.client.get_workflow_handle("temporal-sys-scheduler:job").signal(signal)
     errors = await case.commands.run(*step, code=1)
     assert errors.count("skips the times from") == 1
-    await case.commands.run(*step)
+    await case.commands.run(*step, ACKNOWLEDGE)
     return errors
 
 
 async def finish_names_the_times_that_a_users_unpause_has_skipped(case):
     await case.pause()
     await take_over(case, FINISH)
+
+
+async def a_killed_command_takes_nothing_uncertain_with_it(case):
+    await case.pause()
+    await set_offset(case, 1)
+    async with case.killed(UNDO, "PatchSchedule", LAST_PATCH):
+        pass
+    for step in (UNDO, [*UNDO, "--force"], FINISH):
+        assert CHANGED in await case.commands.run(*step, code=1)
+    await case.commands.run(*UNDO, "--force", ACKNOWLEDGE)
+    await case.commands.run(*UNDO)
+
+
+async def nor_does_one_that_may_not_record_it(case):
+    await case.create()
+    with WithoutData(case.source) as case.source:
+        case.commands = Commands(case.target, case.source, case.namespace, TRUST)
+        async with case.killed(FINISH, "PatchSchedule"):
+            pass
+        await set_offset(case, 1)
+        assert CHANGED in await case.commands.run(*UNDO, code=1)
+        assert (await case.state()).paused
+        await case.commands.run(*UNDO, ACKNOWLEDGE)
+        assert not (await case.state()).paused
 
 
 async def undo_names_those_times_in_a_later_run_of_the_scheduler(case):
@@ -677,8 +705,8 @@ async def a_failure_between_the_requests_of_undo_pauses_the_schedule(case):
 
 
 async def no_time_that_would_wait_is_deducted_from_a_limit(case, policy=BUFFER_ALL):
-    await case.pause(policy=policy, limit=100, timeout=None)
-    assert "with its overlap policy and limit" in await case.commands.run(*UNDO, code=1)
+    await case.pause(flags=[LET_SKIP], policy=policy, limit=100, timeout=None)
+    await case.commands.run(*UNDO, LET_SKIP)
     described = await case.schedule.describe()
     assert not described.schedule.state.paused
     assert described.info.num_actions + described.schedule.state.remaining_actions == 100
@@ -690,12 +718,44 @@ async def nor_is_one_that_a_later_time_would_replace(case):
 
 
 async def an_idle_schedule_with_a_limit_makes_up_for_its_first_time(case):
-    await case.pause(policy=BUFFER_ALL, limit=100)
-    assert "with its overlap policy and limit" in await case.commands.run(*UNDO, code=1)
+    await case.pause(flags=[LET_SKIP], policy=BUFFER_ALL, limit=100)
+    assert "cannot be resumed without skipping" in await case.commands.run(*UNDO, code=1)
+    assert (await case.state()).paused
+    await case.commands.run(*UNDO, LET_SKIP)
     await case.schedule.pause()
     described = await case.schedule.describe()
     assert described.info.num_actions + described.schedule.state.remaining_actions == 100
     assert any(it.started_at - it.scheduled_at > 3 * EVERY for it in described.info.recent_actions)
+
+
+async def a_schedule_that_could_skip_times_is_not_paused(case):
+    await case.create(policy=BUFFER_ALL, limit=100)
+    is_import = case.source is case.temporal
+    commands = case.commands if is_import else Commands(case.source, case.temporal, case.namespace)
+    for step in ("check", "finish"):
+        report = await commands.run(f"{'import' if is_import else 'export'} {step}", code=1)
+        assert any(LET_SKIP in problem["reason"] for problem in report["problems"])
+    assert (await case.state()).note is None
+
+
+async def nor_is_it_exported(case):
+    await a_schedule_that_could_skip_times_is_not_paused(case)
+
+
+async def a_single_time_that_passes_as_the_pause_ends_is_taken(case):
+    case.client = await Client.connect(case.source.address, namespace=case.namespace)
+    action = sdk.ScheduleActionStartWorkflow("Job", id="job", task_queue="jobs")
+    once = sdk.ScheduleState(limited_actions=True, remaining_actions=1)
+    case.first = datetime.fromtimestamp(int(time.time()) + 35, UTC)
+    daily = sdk.Schedule(action, from_first(case, timedelta(days=1)), state=once)
+    case.schedule = await case.client.create_schedule("job", daily)
+    async with case.killed(FINISH, "PatchSchedule"):
+        pass
+    async with case.killed(UNDO, "PatchSchedule", FIRST_PATCH):
+        await sleep_until(case.first + EVERY / 2)
+    await case.commands.run(*UNDO)
+    assert await eventually(case.times) == [case.first]
+    assert (await case.state()).remaining_actions == 0
 
 
 async def times_that_overlap_only_in_a_backfill_are_named(case):
@@ -789,23 +849,23 @@ async def set_offset(case, seconds):
     await edit(case, lambda it: it.spec.intervals[0], offset=timedelta(seconds=seconds))
 
 
-async def assert_that_a_change_is_named_once(case, step):
+async def assert_that_a_change_is_named(case, step):
     assert CHANGED in await case.commands.run(*step, code=1)
     assert not (await case.state()).paused
-    await case.commands.run(*step)
+    await case.commands.run(*step, ACKNOWLEDGE)
 
 
 async def a_new_spec_during_the_pause_is_named(case):
     await case.pause()
     await set_offset(case, 1)
-    await assert_that_a_change_is_named_once(case, UNDO)
+    await assert_that_a_change_is_named(case, UNDO)
 
 
 async def so_is_one_that_was_changed_back(case):
     await case.pause()
     await set_offset(case, 1)
     await set_offset(case, 0)
-    await assert_that_a_change_is_named_once(case, UNDO)
+    await assert_that_a_change_is_named(case, UNDO)
 
 
 async def so_is_one_between_the_requests_of_undo(case):
@@ -813,13 +873,13 @@ async def so_is_one_between_the_requests_of_undo(case):
     async with case.killed(UNDO, "PatchSchedule", FIRST_PATCH):
         pass
     await set_offset(case, 1)
-    await assert_that_a_change_is_named_once(case, UNDO)
+    await assert_that_a_change_is_named(case, UNDO)
 
 
 async def so_is_one_during_the_pause_of_an_export(case):
     await interrupt_export(case, FIRST_PATCH)
     await set_offset(case, 1)
-    await assert_that_a_change_is_named_once(case, ["export finish"])
+    await assert_that_a_change_is_named(case, ["export finish"])
 
 
 async def a_new_limit_during_the_pause_stops_finish(case):
@@ -843,7 +903,7 @@ async def a_pause_that_an_update_has_kept_is_named(case):
     await case.pause(limit=1)
     await edit(case, lambda it: it.state, note="mine")
     assert "stays paused" in await case.commands.run(*UNDO, code=1)
-    await case.commands.run(*UNDO)
+    await case.commands.run(*UNDO, ACKNOWLEDGE)
 
 
 async def a_stale_update_is_named_and_repeats_no_time(case):
@@ -955,7 +1015,7 @@ async def an_export_to_the_chasm_scheduler_is_refused(case):
     (problem,) = (await commands.run("export finish", code=1))["problems"]
     assert "CHASM scheduler" in problem["reason"] and not (await case.state()).paused
     assert "CHASM scheduler" in await commands.run("export finish", "--leave-refused", code=1)
-    await commands.run("export finish", "--leave-refused")
+    await commands.run("export finish", "--leave-refused", ACKNOWLEDGE)
     assert "has given up" in str(await commands.run("export verify", code=1))
     case.client, finished = await Client.connect(case.temporal.address, namespace=case.namespace), datetime.now(UTC)
     await eventually(goes_on)
@@ -984,6 +1044,10 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         finish_names_the_times_that_a_users_unpause_has_skipped,
         undo_names_those_times_in_a_later_run_of_the_scheduler,
         undo_names_a_limit_that_was_lowered_for_nothing,
+        a_killed_command_takes_nothing_uncertain_with_it,
+        nor_does_one_that_may_not_record_it,
+        a_schedule_that_could_skip_times_is_not_paused,
+        a_single_time_that_passes_as_the_pause_ends_is_taken,
         a_schedule_is_paused_again_after_its_limit_was_lowered,
         a_schedule_that_is_not_found_once_is_resumed,
         a_finish_completes_an_interrupted_resumption,
@@ -1029,6 +1093,7 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         so_is_one_during_the_pause_of_an_export,
         an_export_refuses_a_schedule_whose_id_is_taken,
         it_does_so_after_the_cut_too,
+        nor_is_it_exported,
         an_export_displaces_no_workflow_of_a_client_that_is_early,
         nor_one_that_has_started_before_finish,
         a_new_action_during_the_pause_of_an_export_skips_no_time,

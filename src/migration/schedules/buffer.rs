@@ -57,11 +57,12 @@ pub async fn may_have_dropped(server: &Server, id: &str, schedule: &Schedule, pa
 /// Returns the problem of a schedule whose waiting actions a target would not find again. No server describes them, so a target
 /// takes the times that follow the last action.
 pub async fn lost_actions(server: &Server, id: &str, schedule: &Schedule) -> Result<Option<Problem>, Failed> {
-    let reason = match difference(server, id, schedule).await? {
+    if schedule.state().paused && schedule.info().buffer_size > 0 {
         // They would start if the pause ended before the running workflow does.
-        _ if schedule.state().paused && schedule.info().buffer_size > 0 => {
-            "it is paused, and has waiting actions; let its workflow end, or with --leave-refused it moves without them".into()
-        }
+        let reason = "it is paused, and has waiting actions; let its workflow end, or with --leave-refused it moves without them";
+        return Ok(Some(Problem::new("schedule", id, reason)));
+    }
+    let reason = match difference(server, id, schedule).await? {
         Some(how) => {
             format!("{how}; run its workers at the source until it has caught up, or with --leave-refused it moves with all times since its last action or update instead")
         }

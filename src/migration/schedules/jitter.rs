@@ -11,7 +11,7 @@ use statemachine::time::{nanos_of_timestamp, HOUR, MILLISECOND, SECOND};
 use tokio::time::sleep;
 
 use super::requests::Requests;
-use super::{all_times, before_delayed, describe, times, Schedule, Span, LAG_MAX};
+use super::{all_times, before_delayed, describe, times, Refused, Schedule, Span, LAG_MAX};
 use crate::server::{Failed, Server};
 use crate::version::Version;
 use crate::{now, rfc3339, runs, time_of};
@@ -43,14 +43,6 @@ pub struct Delayed {
     pub id: String,
     pub due: i64,
 }
-
-/// The reason to refuse a schedule until a time is due.
-#[derive(Debug, thiserror::Error)]
-#[error(
-    "it was updated while jitter delays a time, and Temporal does not show whether that time has yet to start; wait until {}",
-    rfc3339(*.0)
-)]
-pub struct MayHavePassed(i64);
 
 /// Returns when the time is due that jitter delays at `time`, if there is one.
 pub async fn delayed_at(server: &Server, id: &str, schedule: &Schedule, time: i64) -> Result<Option<i64>, Failed> {
@@ -92,15 +84,16 @@ pub async fn dealt_with(server: &Server, id: &str, schedule: &Schedule, time: i6
     })
 }
 
-/// Fails with [`MayHavePassed`] if Temporal does not show whether a schedule has passed the time that jitter is delaying.
+/// Fails with [`Refused`] if Temporal does not show whether a schedule has passed the time that jitter is delaying.
 pub async fn require_known(server: &Server, id: &str, schedule: &Schedule) -> anyhow::Result<()> {
-    if schedule.pause.is_some() {
-        return Ok(());
-    }
     // A paused scheduler lists past times as future ones.
     let time = if schedule.is_paused() { schedule.read_at } else { schedule.worked_until() };
     match after_update(server, id, schedule, time).await? {
-        Some(Fate::Unknown(due)) => Err(MayHavePassed(due).into()),
+        Some(Fate::Unknown(due)) => Err(Refused(format!(
+            "it was updated while jitter delays a time, and Temporal does not show whether that time has yet to start; wait until {}",
+            rfc3339(due)
+        ))
+        .into()),
         _ => Ok(()),
     }
 }

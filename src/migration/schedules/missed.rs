@@ -1,63 +1,30 @@
 //! Finds the times that a schedule on Temporal has missed because of a migration, and what cannot be known about them.
 
-use std::collections::BTreeSet;
-
 use proto::temporal::api::schedule::v1::ScheduleInfo;
 
 use super::jitter::{self, Fate};
 use super::requests::Requests;
 use super::timing::{self, Update};
 use super::{before_delayed, buffer, overlap, overtaken_since, scheduler, times, Pause, Schedule, Span, LAG_MAX};
-use crate::server::{Failed, Server};
-use crate::{now, rfc3339, time_of};
+use crate::server::Server;
+use crate::{now, rfc3339, time_of, uncertain};
 
 pub const BACKFILL: &str = "backfill what has no workflow";
 const CHANGED: &str = "changed its spec, overlap policy or limit";
 
-/// What the operator must see to once a schedule is resumed.
-#[derive(Default)]
-pub struct Doubts(BTreeSet<String>);
-
-impl Doubts {
-    /// Prints it at once, because the next step removes its only trace, and the command may be killed then.
-    pub fn add(&mut self, doubt: String) {
-        if self.0.insert(doubt.clone()) {
-            eprintln!("{doubt}");
-        }
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    pub fn require_none(self, id: &str) -> Result<(), Doubted> {
-        self.is_empty().then_some(()).ok_or_else(|| Doubted(vec![id.into()]))
-    }
-}
-
-/// The error for schedules with doubts, which need no further command.
-#[derive(Debug, thiserror::Error)]
-#[error("see to what is said above about the schedules {0:?}: no later command repeats that")]
-pub struct Doubted(pub Vec<String>);
-
 /// Returns the times of the pause until now, or an empty span if a user's request makes them doubtful.
-pub async fn in_pause(
-    server: &Server,
-    id: &str,
-    schedule: &Schedule,
-    pause: Pause,
-    doubts: &mut Doubts,
-) -> Result<Vec<Span>, Failed> {
+pub async fn in_pause(server: &Server, id: &str, schedule: &Schedule, pause: Pause) -> anyhow::Result<Vec<Span>> {
     let (overtaken, all) = (overtaken_since(server, id, schedule).await?, schedule.info());
     let mut taken_until = pause.taken_until;
     if all.buffer_size > 0 || schedule.hides_buffer(server) {
         let paused = scheduler::paused_at(server, id, pause.time).await?.unwrap_or(pause.time);
         taken_until = jitter::dealt_with(server, id, schedule, paused).await?;
         if buffer::may_have_dropped(server, id, schedule, paused).await? {
-            doubts.add(format!(
-                "the schedule {id:?} may have dropped waiting times until {}: {BACKFILL}",
-                rfc3339(paused)
-            ));
+            uncertain::name(
+                server,
+                format!("the schedule {id:?} may have dropped waiting times until {}: {BACKFILL}", rfc3339(paused)),
+            )
+            .await?;
         }
     }
     let mut info = ScheduleInfo { buffer_size: 0, ..schedule.info_as_paused() };
@@ -72,9 +39,9 @@ pub async fn in_pause(
     }
     let update = timing::update(server, id, schedule).await?;
     if update == Some(Update::KeepsTiming) {
-        doubts.add(format!(
+        uncertain::name(server, format!(
             "a user has updated the schedule {id:?} during its pause: if that update was meant to pause it, pause it again"
-        ));
+        )).await?;
     }
     let change = if update == Some(Update::ChangesTiming) {
         CHANGED
@@ -85,10 +52,10 @@ pub async fn in_pause(
     } else {
         let passed_over = buffer::passed_over(schedule).map(|(from, until)| (from, until.min(after)));
         let spans = Vec::from_iter(passed_over.into_iter().chain([(after, until.max(after))]));
-        return overlap::to_backfill(server, id, schedule, spans, doubts).await;
+        return overlap::to_backfill(server, id, schedule, spans).await;
     };
     let since = rfc3339(after);
-    doubts.add(format!("the schedule {id:?} skips the times of its pause from {since} on, because a user has {change} then: {BACKFILL}"));
+    uncertain::name(server, format!("the schedule {id:?} skips the times of its pause from {since} on, because a user has {change} then: {BACKFILL}")).await?;
     Ok(vec![(until, until)])
 }
 
@@ -99,13 +66,16 @@ pub async fn since(
     id: &str,
     schedule: &Schedule,
     after: i64,
-    doubts: &mut Doubts,
-) -> Result<Option<(Span, usize)>, Failed> {
+) -> anyhow::Result<Option<(Span, usize)>> {
     if timing::update(server, id, schedule).await? == Some(Update::ChangesTiming) {
         let after = rfc3339(after);
-        doubts.add(format!(
-            "the schedule {id:?} may skip a time around {after}, because a user has {CHANGED} since: {BACKFILL}"
-        ));
+        uncertain::name(
+            server,
+            format!(
+                "the schedule {id:?} may skip a time around {after}, because a user has {CHANGED} since: {BACKFILL}"
+            ),
+        )
+        .await?;
         return Ok(None);
     }
     let from = before_delayed(server, id, schedule, after).await?;
@@ -114,7 +84,7 @@ pub async fn since(
     let unknown = |times| format!("{server} does not show whether the schedule {id:?} skips {times}: {BACKFILL}");
     let Some((ended, backfilled)) = scheduler::resumption(server, id, after).await? else {
         if !schedule.has_started(first) && first <= schedule.read_at && schedule.actions_left() > 0 {
-            doubts.add(unknown(format!("its times from {} on", rfc3339(first))));
+            uncertain::name(server, unknown(format!("its times from {} on", rfc3339(first)))).await?;
         }
         return Ok(None);
     };
@@ -126,16 +96,16 @@ pub async fn since(
         Fate::Taken => ended,
         Fate::Skipped(due) => due,
         Fate::Unknown(due) => {
-            doubts.add(unknown(format!("its time {}", rfc3339(due))));
+            uncertain::name(server, unknown(format!("its time {}", rfc3339(due)))).await?;
             ended
         }
     };
     let (span, mut left) = ((from, schedule.counted_until.unwrap_or(until)), usize::MAX);
-    if overlap::to_backfill(server, id, schedule, vec![span], doubts).await? != [span] {
+    if overlap::to_backfill(server, id, schedule, vec![span]).await? != [span] {
         return Ok(None);
     }
     if schedule.state().limited_actions && schedule.counted_until.is_none() {
-        left = actions_left(server, id, schedule, (span, began), doubts).await?;
+        left = actions_left(server, id, schedule, (span, began)).await?;
     }
     Ok((first <= span.1).then_some((span, left)))
 }
@@ -147,8 +117,7 @@ async fn actions_left(
     id: &str,
     schedule: &Schedule,
     ((after, until), began): (Span, i64),
-    doubts: &mut Doubts,
-) -> Result<usize, Failed> {
+) -> anyhow::Result<usize> {
     let started = schedule.last_started();
     let earlier = times(server, id, started, began).await?.len().min(schedule.info().buffer_size as usize);
     let left = schedule.remaining_actions().saturating_sub(earlier);
@@ -158,9 +127,11 @@ async fn actions_left(
             earlier > 0 && Requests::read(server, id, 0).await?.is_none_or(|all| all.has_backfilled((started, began)));
         if started > until || may_be_more && schedule.remaining_actions() > 0 {
             let lost = rfc3339(*lost);
-            doubts.add(format!(
-                "the schedule {id:?} may use its last actions for later times instead of those from {lost} on"
-            ));
+            uncertain::name(
+                server,
+                format!("the schedule {id:?} may use its last actions for later times instead of those from {lost} on"),
+            )
+            .await?;
         }
     }
     Ok(left)

@@ -34,10 +34,10 @@ pub use statemachine::schedule::suspend::Pause;
 use statemachine::time::{nanos_of_timestamp, nanos_or_zero, timestamp, MILLISECOND, SECOND};
 
 pub use self::buffer::{has_late_actions, lost_actions, moved_at};
-pub use self::jitter::{delayed_at, require_known, taken_early, MayHavePassed};
-pub use self::missed::Doubted;
+pub use self::jitter::{delayed_at, taken_early};
 use self::note::Steps;
-pub use self::pause::pause;
+pub use self::overlap::require_no_skips;
+pub use self::pause::{pause, require_possible, Refused};
 use self::remaining::{all_times, before_delayed, overtaken_since, times};
 pub use self::remaining::{handled_until, remains_after};
 use self::requests::{Request, Requests};
@@ -110,6 +110,10 @@ impl Schedule {
     /// Returns how many actions the limit allows besides the waiting ones.
     fn actions_left(&self) -> usize {
         self.remaining_actions().saturating_sub(usize::try_from(self.info().buffer_size).unwrap_or_default())
+    }
+
+    fn is_idle(&self) -> bool {
+        self.info().running_workflows.is_empty() && self.info().buffer_size == 0
     }
 
     /// Returns a number that grows by one with each pause, unpause and update, but not with an action.

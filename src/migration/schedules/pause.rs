@@ -7,15 +7,28 @@ use proto::everstep::migration_service::v1::SuspendScheduleRequest;
 use proto::temporal::api::schedule::v1::SchedulePatch;
 use tokio::time::{sleep, Instant};
 
-use super::missed::Doubts;
 use super::note::Steps;
-use super::{change, describe, jitter, remains_after, resume, taken_over, Pause, Schedule, STEPS_MAX};
-use crate::now;
+use super::{change, describe, jitter, overlap, remains_after, resume, taken_over, Pause, Schedule, STEPS_MAX};
 use crate::server::{Failed, Server};
+use crate::{now, uncertain};
 
 /// How long a schedule may take to learn that its workflow has closed, and how often it is asked.
 const REFRESH_MAX: Duration = Duration::from_secs(10);
 const REFRESH_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The reason why a schedule cannot be moved at present.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct Refused(pub String);
+
+/// Fails with [`Refused`] if the pause could skip or repeat a time.
+pub async fn require_possible(server: &Server, id: &str, schedule: &Schedule) -> anyhow::Result<()> {
+    if server.is_everstep() || schedule.pause.is_some() {
+        return Ok(());
+    }
+    jitter::require_known(server, id, schedule).await?;
+    overlap::require_no_skips(server, id, schedule).await
+}
 
 /// Pauses a schedule unless it is paused, and returns it as it is then.
 pub async fn pause(server: &Server, id: &str) -> anyhow::Result<Option<Schedule>> {
@@ -27,13 +40,12 @@ pub async fn pause(server: &Server, id: &str) -> anyhow::Result<Option<Schedule>
             had_note = true;
             continue;
         }
-        let mut doubts = Doubts::default();
         let may_be_taken_over = !schedule.has_note() && !schedule.is_as_created();
-        if may_be_taken_over && taken_over::name(server, id, &schedule, had_note, &mut doubts).await?.is_some() {
+        if may_be_taken_over && taken_over::name(server, id, &schedule, had_note).await?.is_some() {
             continue;
         }
-        doubts.require_none(id)?;
-        jitter::require_known(server, id, &schedule).await?;
+        uncertain::require_no_new(server).await?;
+        require_possible(server, id, &schedule).await?;
         if schedule.is_paused() {
             return change::restore(server, id, schedule).await;
         }

@@ -15,15 +15,14 @@ use statemachine::Rule;
 use tokio::time::sleep;
 
 use super::jitter::Delayed;
-use super::missed::{self, Doubts};
 use super::note::Steps;
 use super::requests::Requests;
 use super::{
-    all_times, change, describe, jitter, overlap, scheduler, taken_over, times, Pause, Schedule, Span, Timing,
+    all_times, change, describe, jitter, missed, overlap, scheduler, taken_over, times, Pause, Schedule, Span, Timing,
     STEPS_MAX,
 };
-use crate::now;
 use crate::server::{Failed, Server};
+use crate::{now, uncertain};
 
 pub(super) async fn resume(server: &Server, id: &str) -> anyhow::Result<()> {
     if server.has(Rule::SuspendedSchedules) {
@@ -39,13 +38,13 @@ pub(super) async fn resume(server: &Server, id: &str) -> anyhow::Result<()> {
         other => drop(other?),
     }
     let had_note = found.has_note();
-    let (mut latest, mut doubts) = (change::restore(server, id, found).await?, Doubts::default());
+    let mut latest = change::restore(server, id, found).await?;
     let is_chasm = had_note && scheduler::is_chasm(server, id).await? && describe(server, id).await?.is_some();
     if is_chasm {
-        doubts.add(format!(
+        uncertain::name(server, format!(
             "the schedule {id:?} runs on Temporal's CHASM scheduler, which may skip or repeat times as it is resumed: compare \
              its workflows with its times"
-        ));
+        )).await?;
     }
     // In Temporal 1.31, that scheduler takes no time after an unpause until it is updated.
     let (mut updated, mut needs_update) = (None, is_chasm);
@@ -57,35 +56,40 @@ pub(super) async fn resume(server: &Server, id: &str) -> anyhow::Result<()> {
             && schedule.pause.is_none()
             && schedule.counted_until.is_none()
         {
-            doubts.add(format!(
+            uncertain::name(
+                server,
+                format!(
                 "a user has updated the schedule {id:?} as it was resumed, so its missed times may ignore that update"
-            ));
+            ),
+            )
+            .await?;
         }
         if schedule.counted_until.is_some()
             && Requests::read(server, id, 0).await?.is_some_and(|all| all.has_dropped_update())
         {
-            doubts.add(format!(
+            uncertain::name(
+                server,
+                format!(
                 "{server} has dropped a user's update of the schedule {id:?} for this command's: repeat that update"
-            ));
+            ),
+            )
+            .await?;
         }
         latest = match (schedule.pause, schedule.resumed_after) {
-            (None, None) => match taken_over::name(server, id, &schedule, had_note, &mut doubts).await? {
-                None => return Ok(doubts.require_none(id)?),
-                paused => paused,
-            },
+            (None, None) => taken_over::name(server, id, &schedule, had_note).await?,
             (Some(_), _) if schedule.state().paused => {
                 let of_failure = SchedulePatch { pause: schedule.state().notes, ..Default::default() };
                 change::patch(server, id, &schedule, of_failure).await?
             }
             (Some(pause), _) => {
-                let spans = missed::in_pause(server, id, &schedule, pause, &mut doubts).await?;
+                let spans = missed::in_pause(server, id, &schedule, pause).await?;
                 make_up(server, id, &schedule, spans, schedule.actions_left(), None).await?
             }
             (None, Some(_)) if std::mem::take(&mut needs_update) => {
                 change::update(server, id, &schedule, schedule.stored.clone()).await?
             }
             (None, Some(after)) => {
-                let (span, left) = missed::since(server, id, &schedule, after, &mut doubts).await?.unzip();
+                let (span, left) = missed::since(server, id, &schedule, after).await?.unzip();
                 make_up(server, id, &schedule, Vec::from_iter(span), left.unwrap_or_default(), None).await?
             }
         };
@@ -105,11 +109,11 @@ async fn catch_up(server: &Server, id: &str, found: Schedule) -> anyhow::Result<
     let mut latest = change::restore(server, id, found).await?;
     for _ in 0..STEPS_MAX {
         let Some(schedule) = latest.filter(may_drop) else { break };
-        let (Some(pause), mut doubts) = (schedule.pause, Doubts::default()) else { break };
-        let spans = missed::in_pause(server, id, &schedule, pause, &mut doubts).await?;
+        let Some(pause) = schedule.pause else { break };
+        let spans = missed::in_pause(server, id, &schedule, pause).await?;
         let [(after, until)] = spans[..] else { break };
         let until = jitter::dealt_with(server, id, &schedule, until).await?;
-        if !doubts.is_empty() || times(server, id, after, until).await?.is_empty() {
+        if times(server, id, after, until).await?.is_empty() {
             break;
         }
         latest = make_up(server, id, &schedule, vec![(after, until)], schedule.actions_left(), Some(pause)).await?;

@@ -2,11 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::{bail, ensure};
+use anyhow::ensure;
 use futures::{StreamExt, TryStreamExt};
 
 use super::jitter::{self, Delayed};
-use super::missed::Doubted;
 use super::resume::resume;
 use super::STEPS_MAX;
 use crate::server::{Failed, Server};
@@ -20,44 +19,34 @@ pub enum Wait {
     UntilDue,
 }
 
-/// What the operator must see to.
 #[must_use]
 pub struct Resumed {
-    doubted: Vec<String>,
     /// The schedules that are still paused.
     pub delayed: Vec<Delayed>,
 }
 
 impl Resumed {
-    pub fn require_no_doubts(&self) -> anyhow::Result<()> {
-        ensure!(self.doubted.is_empty(), Doubted(self.doubted.clone()));
-        Ok(())
+    pub fn require_all(&self) -> anyhow::Result<()> {
+        self.require_all_without(Vec::new())
     }
 
-    pub fn require_clear(&self) -> anyhow::Result<()> {
-        self.require_clear_without(Vec::new())
-    }
-
-    fn require_clear_without(&self, mut errors: Vec<String>) -> anyhow::Result<()> {
+    fn require_all_without(&self, mut errors: Vec<String>) -> anyhow::Result<()> {
         errors.extend(self.delayed.iter().map(ToString::to_string));
-        if errors.is_empty() {
-            return self.require_no_doubts();
-        }
-        errors.extend(self.require_no_doubts().err().map(|doubted| doubted.to_string()));
-        bail!(errors.join("\n"))
+        errors.dedup();
+        ensure!(errors.is_empty(), errors.join("\n"));
+        Ok(())
     }
 }
 
 /// A schedule that needs the operator, or more time, does not keep the others paused.
 pub async fn resume_all(server: &Server, mut ids: Vec<String>, wait: Wait) -> anyhow::Result<Resumed> {
-    let (mut errors, mut doubted, mut delayed, mut announced) = (Vec::new(), Vec::new(), Vec::<Delayed>::new(), 0);
+    let (mut errors, mut delayed, mut announced) = (Vec::new(), Vec::<Delayed>::new(), 0);
     let mut attempts = BTreeMap::<String, usize>::new();
     while !ids.is_empty() {
         for error in try_each(server, std::mem::take(&mut ids)).await? {
-            match error.downcast().map_err(anyhow::Error::downcast) {
+            match error.downcast() {
                 Ok(later) => delayed.push(later),
-                Err(Ok(Doubted(ids))) => doubted.extend(ids),
-                Err(Err(error)) => errors.push(error.to_string()),
+                Err(error) => errors.push(error.to_string()),
             }
         }
         let is_awaited = |it: &Delayed| wait == Wait::UntilDue && attempts.get(&it.id) < Some(&STEPS_MAX);
@@ -75,9 +64,9 @@ pub async fn resume_all(server: &Server, mut ids: Vec<String>, wait: Wait) -> an
         ids.extend(delayed.extract_if(.., |it| is_awaited(it) && it.due <= until).map(|it| it.id));
         ids.iter().for_each(|id| *attempts.entry(id.clone()).or_default() += 1);
     }
-    let resumed = Resumed { doubted, delayed };
+    let resumed = Resumed { delayed };
     if !errors.is_empty() {
-        resumed.require_clear_without(errors)?;
+        resumed.require_all_without(errors)?;
     }
     Ok(resumed)
 }

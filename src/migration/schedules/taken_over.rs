@@ -2,23 +2,17 @@
 //!
 //! The user's request has replaced the migration's note, so only the scheduler's history shows that.
 
-use super::missed::{Doubts, BACKFILL};
+use super::missed::BACKFILL;
 use super::note::Steps;
 use super::requests::{Request, Requests};
 use super::timing::{self, Update};
 use super::{change, jitter, scheduler, times, Schedule, LAG_MAX};
-use crate::rfc3339;
 use crate::server::Server;
+use crate::{rfc3339, uncertain};
 
 /// Names a schedule without a migration's note if it has missed times, or may be paused by mistake. It `had_note` if this command has seen one. Returns the
 /// schedule if it has got a note after all, because it had yet to handle the pause of an interrupted command.
-pub async fn name(
-    server: &Server,
-    id: &str,
-    schedule: &Schedule,
-    had_note: bool,
-    doubts: &mut Doubts,
-) -> anyhow::Result<Option<Schedule>> {
+pub async fn name(server: &Server, id: &str, schedule: &Schedule, had_note: bool) -> anyhow::Result<Option<Schedule>> {
     if server.is_everstep() {
         return Ok(None);
     }
@@ -27,9 +21,9 @@ pub async fn name(
     let Some(requests) = Requests::until(server, id, is_own, server.was_interrupted()).await? else {
         let may_be = server.was_interrupted() && !had_note && !schedule.state().paused;
         if may_be && !scheduler::is_chasm(server, id).await? {
-            doubts.add(format!(
+            uncertain::name(server, format!(
                 "{server} does not show whether a user has ended an interrupted command's pause of the schedule {id:?}: {BACKFILL}"
-            ));
+            )).await?;
         }
         return Ok(None);
     };
@@ -57,19 +51,19 @@ pub async fn name(
     let skips = is_counted || is_changed || has_missed;
     if skips {
         let limit = if is_counted { ", although its limit was lowered for them" } else { "" };
-        doubts.add(format!(
+        uncertain::name(server, format!(
             "the schedule {id:?} skips the times from {} to {}{limit}, because it was changed before the migration had resumed \
              it: {BACKFILL}",
             rfc3339(after),
             rfc3339(until)
-        ));
+        )).await?;
     }
     let has_passed_pause_on = |it: &Request| it.is_update && it.state.as_ref().is_some_and(|state| state.paused);
     if steps.pause.is_some() && schedule.state().paused && of_user.is_some() && of_users.all(has_passed_pause_on) {
-        doubts.add(format!(
+        uncertain::name(server, format!(
             "the schedule {id:?} stays paused, because an update has replaced the migration's note and kept its pause: unpause \
              it, unless you have meant that"
-        ));
+        )).await?;
     } else if !skips {
         return Ok(None);
     }

@@ -27,6 +27,7 @@ pub use self::failed::Failed;
 use self::failed::{is_refusal, is_too_large};
 pub use self::rpcs::Rpc;
 use crate::condition::{Condition, LIFETIME};
+use crate::uncertain::Findings;
 use crate::version::Version;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -64,6 +65,11 @@ pub struct Server {
     unanswered: Arc<AtomicUsize>,
     /// The operator vouches that no request reaches Temporal after its deadline.
     pub trusts_deadlines: bool,
+    /// The operator has seen to what earlier commands have named as uncertain.
+    pub acknowledges_uncertain: bool,
+    /// The operator accepts that a schedule with a limit skips times of a pause on Temporal.
+    pub lets_schedules_skip: bool,
+    pub(crate) findings: Arc<Findings>,
     /// This command has found that an earlier one has not ended.
     was_interrupted: Arc<AtomicBool>,
     /// The least by which the clock of an Everstep cluster is ahead of this machine's, or `i64::MIN` if it has not told.
@@ -111,6 +117,9 @@ impl Server {
             conditions: Vec::new(),
             unanswered: Arc::default(),
             trusts_deadlines: false,
+            acknowledges_uncertain: false,
+            lets_schedules_skip: false,
+            findings: Arc::default(),
             was_interrupted: Arc::default(),
             clock_lead: Arc::new(AtomicI64::new(i64::MIN)),
             format: None,
@@ -149,6 +158,12 @@ impl Server {
     /// Returns how many changes with a condition may still be under way.
     pub(crate) fn unanswered(&self) -> usize {
         self.unanswered.load(Relaxed)
+    }
+
+    /// Returns the time by the clock of an Everstep cluster, or else by this machine's.
+    pub(crate) fn time(&self) -> i64 {
+        crate::now()
+            .saturating_add(Some(self.clock_lead.load(Relaxed)).filter(|lead| *lead != i64::MIN).unwrap_or_default())
     }
 
     pub(crate) fn note_interruption(&self) {

@@ -15,6 +15,7 @@ use crate::condition::Condition;
 use crate::schedules::Wait;
 use crate::server::Server;
 use crate::turn::Turn;
+use crate::uncertain::Unacknowledged;
 use crate::{late, owner, Migration};
 
 /// A new import has this claim.
@@ -82,9 +83,12 @@ pub async fn undo(migration: &Migration) -> anyhow::Result<bool> {
         }
         Ok(owner::successor(&migration.source).await?.is_none())
     };
-    undone
-        .await
-        .context("the `undo` is not complete: run it again, or `verify` if another command has run `finish` meanwhile")
+    match undone.await {
+        Err(error) if error.is::<Unacknowledged>() => Err(error),
+        undone => undone.context(
+            "the `undo` is not complete: run it again, or `verify` if another command has run `finish` meanwhile",
+        ),
+    }
 }
 
 /// Returns whether no `finish` but that with the claim `own` has claimed or finished an import.

@@ -30,7 +30,6 @@ use crate::lists::Pages;
 use crate::progress::Progress;
 use crate::references::References;
 use crate::report::{Problem, Report, GIVEN_UP};
-use crate::schedules::Doubted;
 use crate::server::Server;
 use crate::settings::{self, Names};
 use crate::turn::Turn;
@@ -150,14 +149,14 @@ async fn hand_over(
     };
     let prepared = prepared.await;
     if !matches!(prepared, Ok(true)) {
-        give_up(migration, claim, &turn).await;
+        owner::report_give_up(claim.give_up(migration, &turn).await);
         return prepared.map(|_| None);
     }
     let finish = FinishImport { closed_since: began - MESSAGE_TIME, began, claim: claim.id };
     match while_closed(migration, epoch).change_import(epoch, Kind::FinishImport(finish)).await {
         // If a later attempt was not sent, an earlier one may have opened the target.
         Err(refused) if refused.is_failed_precondition() && !refused.is_withheld => {
-            give_up(migration, claim, &turn).await;
+            owner::report_give_up(claim.give_up(migration, &turn).await);
             Err(refused.into())
         }
         finished => finished
@@ -173,16 +172,6 @@ fn while_closed(migration: &Arc<Migration>, epoch: i64) -> Server {
         let both = both.clone();
         async move { owner::may_take_over(&both, epoch).await }
     }))
-}
-
-async fn give_up(migration: &Migration, claim: Claim, turn: &Turn) {
-    match claim.give_up(migration, turn).await {
-        Ok(()) => {}
-        Err(error) if error.is::<Doubted>() => eprintln!("The source goes on, but {error}"),
-        Err(error) => eprintln!(
-            "The source may still be sealed, or have paused schedules or closed task queues, until you run `finish` or `undo`: {error:#}"
-        ),
-    }
 }
 
 /// Makes the copy complete. Returns false if something would stay behind that the operator has not given up.
@@ -260,7 +249,7 @@ async fn prepare(
 
 /// Seals an Everstep source, and waits until what was under way there has arrived. Returns the time then.
 async fn seal(migration: &Migration, epoch: i64, concessions: Concessions) -> anyhow::Result<i64> {
-    owner::seal_for_cluster(migration, epoch).await?;
+    owner::seal(migration, epoch).await?;
     durable::await_seal(&migration.source, concessions).await?;
     Ok(now())
 }

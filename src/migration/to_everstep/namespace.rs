@@ -124,7 +124,7 @@ async fn copy_schedule(
             schedules::add_statuses(source, &mut schedule).await?;
         }
         if copier.epoch.is_none() {
-            schedules::require_known(source, id, &schedule).await?;
+            schedules::require_possible(source, id, &schedule).await?;
         }
         let is_needed = is_cut || copier.epoch.is_none();
         let outcome = if is_needed { super::last_outcome::of(source, id, &schedule).await? } else { None };
@@ -156,7 +156,7 @@ async fn copy_schedule(
     };
     let copied = match copied.await {
         Ok(outcome) => outcome,
-        Err(error) if error.is::<schedules::MayHavePassed>() => Err(error.to_string()),
+        Err(error) if error.is::<schedules::Refused>() => Err(error.to_string()),
         Err(error) => match error.downcast_ref::<Failed>().filter(|failed| failed.is_about_item()) {
             Some(failed) => Err(failed.status.message().to_owned()),
             None => return Err(error),

@@ -28,8 +28,8 @@ use crate::settings::{self, refusal, Names};
 use crate::to_everstep::SEALING_TIME;
 use crate::turn::Turn;
 use crate::{
-    durable, endpoints, late, messages, now, owner, rfc3339, runs, schedules, standalone, Concessions, Migration,
-    Server,
+    durable, endpoints, late, messages, now, owner, rfc3339, runs, schedules, standalone, uncertain, Concessions,
+    Migration, Server,
 };
 
 /// Runs that closed this shortly before the cut may not have told their parents and children yet.
@@ -45,7 +45,9 @@ pub async fn finish(migration: &Arc<Migration>, concessions: Concessions) -> any
         None => {
             let prepared = prepare(migration, &created, concessions, &mut report).await;
             if !matches!(prepared, Ok(Some(_))) {
-                owner::reopen(&migration.source, &migration.target, created.successor(), Wait::Briefly).await?;
+                owner::report_give_up(
+                    owner::reopen(&migration.source, &migration.target, created.successor(), Wait::Briefly).await,
+                );
             }
             let Some(prepared) = prepared? else {
                 return Ok(report.conclude("", "Nothing was handed over. Remove the causes of what is named above, wait for it to end, or give it up with --leave-refused."));
@@ -65,6 +67,7 @@ pub async fn finish(migration: &Arc<Migration>, concessions: Concessions) -> any
     // Another pass would bring back what Temporal has deleted since.
     if created.is_finished {
         resume_delayed(migration, &created).await?;
+        uncertain::require_acknowledged(&migration.target).await?;
         return Ok(Report::default().conclude(done, ""));
     }
     let target = created.until(&migration.target, FINISHED_KEY).only_while(created.is_cut(&migration.source));
@@ -84,7 +87,7 @@ pub async fn finish(migration: &Arc<Migration>, concessions: Concessions) -> any
     let resumed = export_queues_and_schedules(migration, &turn, &mut report).await?;
     report.count("seconds", started.elapsed().as_secs_f64().ceil() as i64);
     turn.end_after(&resumed).await;
-    resumed.require_no_doubts().context("the hand-over is not complete until you run `finish` again")?;
+    uncertain::require_acknowledged(&migration.target).await.context("the hand-over is not complete")?;
     if report.problem_count > 0 && !concessions.leave_refused {
         let advice = "What is named above has not arrived. Before you start workers, run `finish` again, or give it up with --leave-refused.";
         return Ok(report.conclude("", advice));
@@ -137,7 +140,7 @@ async fn resume_delayed(migration: &Migration, created: &Created) -> anyhow::Res
         owner::put_data(&turn.server, DELAYED_KEY, String::new()).await?;
     }
     turn.end_after(&resumed).await;
-    resumed.require_clear()
+    resumed.require_all()
 }
 
 /// Brings the source to rest and fixes the cut. Returns `None` if something would stay behind that the operator has not
@@ -154,18 +157,19 @@ async fn prepare(
     let (source, target) = (&migration.source, &migration.target);
     let (successor, unsent) =
         (created.successor(), format!("CloseTime IS NULL OR CloseTime >= '{}'", rfc3339(created.copied_until)));
-    let trial::Tried { wait, overlapping } =
+    let trial::Tried { wait, overlapping, running_activity } =
         trial::all(migration, &unsent, Some(created.target.clone()), report).await?;
     probe::report_chasm(migration, report).await?;
     if report.problem_count > 0 && !concessions.leave_refused {
         return Ok(None);
     }
-    // A refusal here leaves the schedules untouched. A workflow can still start until they are paused.
+    // A refusal here spares the source its seal. Workflows and activities can still start until then.
     refuse_overlap(overlapping, concessions)?;
+    refuse_restart(running_activity.as_deref(), concessions)?;
     crate::dropped::report(migration, &Default::default(), &Default::default(), report).await?;
     deployments::register_versions(migration, report).await?;
     durable::require_for_seal(source, concessions).await?;
-    owner::seal(source, successor, false).await?;
+    owner::seal(migration, successor).await?;
     for id in schedules::ids(source).await? {
         if let Some(schedule) = schedules::pause(source, &id).await? {
             trial::report_waiting_actions(source, &id, &schedule, report).await?;
@@ -175,13 +179,7 @@ async fn prepare(
     // Settings and search attributes may have changed until the seal.
     copy_settings(migration, Some(created), report).await?;
     let survey = survey::settled_runs(migration, wait, report).await?;
-    if let Some(first) = survey.first_running.as_ref().filter(|_| !concessions.restart_activities) {
-        bail!(
-            "{} activities are running, such as {first}, and would start again on Temporal: let them end or time out, or pass \
-             --restart-activities",
-            survey.running_activities
-        );
-    }
+    refuse_restart(survey.first_running.as_deref(), concessions)?;
     if !concessions.overlap_schedules {
         refuse_overlap(first_overlapping(source).await?, concessions)?;
     }
@@ -195,7 +193,7 @@ async fn prepare(
     record_given_up(migration, report).await?;
     sleep(SEALING_TIME).await;
     messages::require_delivered(source).await?;
-    let cut = owner::seal(source, successor, true).await?;
+    let cut = owner::cut_seal(source, successor).await?;
     ensure!(
         find(migration).await?.is_some_and(|found| found.successor() == successor && !found.is_undone),
         "an `undo` has begun meanwhile, and nothing was handed over: run `undo --force`, and then `undo`"
@@ -312,8 +310,16 @@ async fn first_overlapping(source: &Server) -> anyhow::Result<Option<String>> {
 fn refuse_overlap(schedule: Option<String>, concessions: Concessions) -> anyhow::Result<()> {
     let Some(id) = schedule.filter(|_| !concessions.overlap_schedules) else { return Ok(()) };
     bail!(
-        "the schedule {id:?} has a running workflow, and Temporal would start the next one beside it: let that workflow \
-         close, or pass --overlap-schedules; `check` names all such schedules"
+        "the schedule {id:?} has a running workflow, and Temporal would start the next one beside it: let its workers \
+         complete it, or pass --overlap-schedules; `check` names all such schedules"
+    )
+}
+
+fn refuse_restart(activity: Option<&str>, concessions: Concessions) -> anyhow::Result<()> {
+    let Some(activity) = activity.filter(|_| !concessions.restart_activities) else { return Ok(()) };
+    bail!(
+        "activities are running, such as {activity}, and would start again on Temporal: let them end or time out, or pass \
+         --restart-activities"
     )
 }
 

@@ -28,7 +28,7 @@ pub const SYSTEM_NAMESPACE: &str = "temporal-system";
 #[derive(Default)]
 pub struct Survey {
     pub names: Names,
-    pub running_activities: usize,
+    running_activities: usize,
     /// One of them, in words.
     pub first_running: Option<String>,
     pending_activities: usize,
@@ -42,12 +42,11 @@ impl Survey {
         self.names.add_queue(&run.info.task_queue);
         let run_timeout = run.rest.execution_config.as_ref().and_then(|config| config.workflow_run_timeout.as_ref());
         self.runs_with_timeout += usize::from(nanos_or_zero(run_timeout) > 0);
+        for running in running_activities(run) {
+            self.running_activities += 1;
+            self.first_running.get_or_insert(running);
+        }
         for activity in &run.rest.pending_activities {
-            if activity.last_started_time.is_some() {
-                self.running_activities += 1;
-                let (id, workflow_id) = (&activity.activity_id, &run.execution.workflow_id);
-                self.first_running.get_or_insert_with(|| format!("{id:?} of the workflow {workflow_id:?}"));
-            }
             self.pending_activities += 1;
             let queue = activity.activity_options.as_ref().and_then(|options| options.task_queue.as_ref());
             queue.into_iter().for_each(|queue| self.names.add_queue(&queue.name));
@@ -76,6 +75,12 @@ impl Survey {
             ));
         }
     }
+}
+
+/// Returns the activities of a run that workers have, in words.
+pub fn running_activities(run: &Described) -> impl Iterator<Item = String> + '_ {
+    let running = run.rest.pending_activities.iter().filter(|it| run.is_open() && it.last_started_time.is_some());
+    running.map(|it| format!("{:?} of the workflow {:?}", it.activity_id, run.execution.workflow_id))
 }
 
 /// Asks Temporal to import a run without events, which it refuses in one way if it could import real ones.

@@ -1,7 +1,7 @@
 //! Finds out before the cut which runs and schedules Temporal would refuse or fail.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use futures::TryStreamExt;
 use proto::temporal::api::common::v1::{SearchAttributes, WorkflowExecution};
@@ -14,7 +14,7 @@ use statemachine::limits::Limits;
 use statemachine::time::{nanos_or_zero, SECOND};
 
 use super::run::{self, Target};
-use super::survey::SYSTEM_NAMESPACE;
+use super::survey::{self, SYSTEM_NAMESPACE};
 use crate::limits::{self, Excess};
 use crate::progress::Progress;
 use crate::report::Problem;
@@ -37,6 +37,7 @@ struct Trial {
     attributes: BTreeMap<String, i32>,
     /// Temporal's limit for payloads, if it tells it. It tells no other.
     blob_bytes: Option<usize>,
+    running_activity: OnceLock<String>,
 }
 
 pub struct Tried {
@@ -44,6 +45,8 @@ pub struct Tried {
     pub wait: i64,
     /// A schedule with a running workflow beside which its overlap policy allows no other.
     pub overlapping: Option<String>,
+    /// An activity that a worker has, in words.
+    pub running_activity: Option<String>,
 }
 
 /// Tries the schedules, and the runs that match a query. With a `target`, Temporal itself rebuilds each open run, without
@@ -71,7 +74,13 @@ pub async fn all(
         .map(|it| it.blob_size_limit_error as usize)
         .filter(|bytes| *bytes > 0);
     let attributes = settings::search_attributes(source).await?.unwrap_or_default();
-    let trial = Arc::new(Trial { migration: migration.clone(), target, attributes, blob_bytes });
+    let trial = Arc::new(Trial {
+        migration: migration.clone(),
+        target,
+        attributes,
+        blob_bytes,
+        running_activity: OnceLock::new(),
+    });
     let (began, count) = (now(), source.count_runs(query).await?);
     let in_pause =
         if trial.target.is_some() { count } else { source.count_runs(source.open_runs_query().await?).await? };
@@ -104,6 +113,9 @@ pub async fn all(
         if has_target && schedules::is_foreign(&migration.target, &id).await? {
             report.problem(Problem::new("schedule", &id, ID_IS_TAKEN));
         }
+        if let Err(error) = schedules::require_no_skips(source, &id, &schedule).await {
+            report.problem(Problem::new("schedule", &id, error.downcast::<schedules::Refused>()?));
+        }
         note_skipped_time(source, &id, &schedule, report).await?;
         if trial.target.is_none() {
             // `finish` does this once it has paused the schedule.
@@ -121,7 +133,8 @@ pub async fn all(
         let reason = unknown.or_else(|| is_large.then(|| "it exceeds Temporal's limit.blobSize.error".into()));
         reason.into_iter().for_each(|reason| report.problem(Problem::new("schedule", &id, reason)));
     }
-    Ok(Tried { wait: WORKERS_TIME + (now() - began) / count.max(1) * in_pause * EXPORT_FACTOR, overlapping })
+    let wait = WORKERS_TIME + (now() - began) / count.max(1) * in_pause * EXPORT_FACTOR;
+    Ok(Tried { wait, overlapping, running_activity: trial.running_activity.get().cloned() })
 }
 
 /// Names the time that jitter delays on a paused schedule. Temporal takes none from before a schedule's creation.
@@ -169,6 +182,9 @@ impl Trial {
         let Some(described) = described.filter(|it| run::obstacle(migration, it).is_none()) else {
             return Ok(Ok(Vec::new()));
         };
+        if let Some(running) = survey::running_activities(&described).next() {
+            self.running_activity.get_or_init(|| running);
+        }
         let _memory = migration.memory.reserve(&described).await;
         let mut history =
             runs::history(&migration.source, run, described.info.history_length).await?.unwrap_or_default();

@@ -10,7 +10,7 @@ use super::{retention, Phase, DELETED};
 use crate::report::{Problem, Report};
 use crate::schedules::{self, given_up, Schedule};
 use crate::settings::{self, Names};
-use crate::{endpoints, fence, owner, time_of, to_temporal, Migration};
+use crate::{endpoints, fence, owner, time_of, to_temporal, uncertain, Migration};
 
 /// Reports a source that is closed before the end of `finish`, or open after the hand-over.
 pub async fn check_owner(migration: &Migration, phase: Phase, report: &mut Report) -> anyhow::Result<()> {
@@ -22,6 +22,9 @@ pub async fn check_owner(migration: &Migration, phase: Phase, report: &mut Repor
     let of_namespace = |reason| Problem::new("namespace", &source.namespace, reason);
     if !target.is_everstep() && to_temporal::find(migration).await?.is_some_and(|it| it.has_delayed) {
         report.problem(of_namespace("`finish` has yet to resume schedules that jitter has kept paused: run it again"));
+    }
+    for finding in [uncertain::recorded(source).await?, uncertain::recorded(target).await?].concat() {
+        report.uncertain(Problem::new("namespace", &source.namespace, finding));
     }
     if matches!(phase, Phase::Finished(_) | Phase::Cut(_)) && !owner::may_take_over(migration, own).await? {
         report.problem(of_namespace("the source was reopened or restored, or has another target: both may be serving"));
