@@ -98,7 +98,7 @@ struct Servers<R: Remote> {
     remote: R,
     #[command(flatten)]
     own: Own,
-    /// Maximum requests per second to the source; a run takes about two. Default: 500, and 2000 for `finish`.
+    /// Maximum requests per second to the source; a run takes about two. Default: 500, and 2000 for `finish` and `undo`.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     rate: Option<u32>,
     /// Let `finish` and `undo` go on although an earlier request to Temporal was not answered. If a proxy passes that request on
@@ -282,7 +282,7 @@ async fn run<R: Remote>(step: Step<R>, direction: Direction) -> anyhow::Result<R
             servers.migration(direction, FINISH_RATE).await?.finish(concessions).await
         }
         Step::Undo { servers, force: true, confirm } => {
-            let source = servers.source(direction, COPY_RATE).await?;
+            let source = servers.source(direction, FINISH_RATE).await?;
             confirm.ask(&format!(
                 "{source} will serve {:?} again. Its workflows run twice if the target serves them too.\n",
                 source.namespace
@@ -292,7 +292,7 @@ async fn run<R: Remote>(step: Step<R>, direction: Direction) -> anyhow::Result<R
         Step::Undo { servers, force: false, confirm } => {
             let advice =
                 "`undo` needs both servers; `temporal operator namespace delete` removes a copy without its source";
-            let migration = servers.migration(direction, COPY_RATE).await.context(advice)?;
+            let migration = servers.migration(direction, FINISH_RATE).await.context(advice)?;
             let runs = migration.check_undo().await?;
             confirm.ask(&format!(
                 "This deletes the namespace {:?} at the target, with all {runs} runs of workflows and all else in it, \

@@ -152,7 +152,7 @@ impl Migration {
         version::require_exportable(&self.source)?;
         archive::flush_source(self).await?;
         if !self.source.is_everstep() || owner::successor(&self.source).await?.is_none() {
-            owner::require_no_harm(&self.source, self.source.time()).await?;
+            owner::require_no_harm(&self.source, None, self.source.time()).await?;
         }
         match self.target.is_everstep() {
             true => to_everstep::finish(self, concessions).await,

@@ -10,10 +10,11 @@ use anyhow::{ensure, Context};
 use proto::everstep::migration::v1::{op::Kind, Seal, Unseal};
 use proto::temporal::api::namespace::v1::UpdateNamespaceInfo;
 use proto::temporal::api::workflowservice::v1::UpdateNamespaceRequest;
-use statemachine::state::{migration::Stage, Namespace};
+use statemachine::state::migration::Stage;
 use tokio::time::Instant;
 
 use super::condition::{Condition, EXPIRY};
+use super::outage::Outage;
 use super::schedules::Wait;
 use super::server::{Failed, Server};
 use super::turn::{self, Turn};
@@ -171,14 +172,15 @@ pub async fn reopen(source: &Server, target: &Server, own: i64, wait: Wait) -> a
     if has_begun_elsewhere(source, target, own).await? {
         return Ok(Some(own));
     }
+    let mut outage = None;
     if source.is_everstep() {
-        unseal(source, own).await?;
+        outage = unseal(source, own).await?;
     } else if successor(source).await? == Some(own) && !is_cut_for(source, own).await? {
         put_data(&while_successor(source, [None, Some(own)]), SUCCESSOR_KEY, String::new()).await?;
     }
     let successor = successor(source).await?;
     if successor.is_none() {
-        resume(source, false, wait).await?;
+        resume(source, outage, false, wait).await?;
     }
     Ok(successor)
 }
@@ -194,22 +196,32 @@ pub fn report_give_up<T>(reopened: anyhow::Result<T>) {
     }
 }
 
-async fn unseal(source: &Server, own: i64) -> anyhow::Result<Namespace> {
-    let is_undated =
-        successor(source).await?.is_some() && data(source, outage::KEY).await?.is_none_or(|it| it.is_empty());
+/// Ends the seal for the copy `own` unless it has a cut, or with 0 any seal. Returns what was pending then, if it is known.
+async fn unseal(source: &Server, own: i64) -> anyhow::Result<Option<Outage>> {
+    let will_end = successor(source).await?.is_some_and(|successor| own == 0 || successor == own)
+        && (own == 0 || !is_cut_for(source, own).await?);
+    let began = if will_end { outage::began(source).await? } else { None };
+    let outage = match began {
+        Some(began) => Outage::read_in_time(source, began).await,
+        None => None,
+    };
     let row = source.change_migration(Kind::Unseal(Unseal { successor: own })).await?;
-    if is_undated && row.migration.is_none() {
+    ensure!(
+        own != 0 || row.migration.is_none(),
+        "{source} has only a copy of the namespace, from an unfinished import or from files"
+    );
+    if will_end && began.is_none() && row.migration.is_none() {
         let finding =
             "the seal stems from a restore or an older command, so it is unknown which work has timed out for it";
         uncertain::name(source, finding.into()).await?;
     }
-    Ok(row)
+    Ok(outage)
 }
 
 /// Fails for what a migration may have lost or repeated at a source that has been open `since` that time, until the operator
 /// acknowledges it.
-pub async fn require_no_harm(source: &Server, since: i64) -> anyhow::Result<()> {
-    outage::name_harm(source, since).await?;
+pub async fn require_no_harm(source: &Server, outage: Option<Outage>, since: i64) -> anyhow::Result<()> {
+    outage::name_harm(source, outage, since).await?;
     uncertain::require_acknowledged(source).await
 }
 
@@ -227,12 +239,9 @@ pub async fn reopen_by_force(source: &Server) -> anyhow::Result<()> {
                 .only_while(Condition::new(source, move |source| async move { Ok(!is_cut_for(&source, seen).await?) }));
         }
     }
+    let mut outage = None;
     if source.is_everstep() {
-        let row = unseal(&closed, 0).await?;
-        ensure!(
-            row.migration.is_none(),
-            "{source} has only a copy of the namespace, from an unfinished import or from files"
-        );
+        outage = unseal(&closed, 0).await?;
     } else {
         for key in [CUT_KEY, SUCCESSOR_KEY] {
             if data(source, key).await?.is_some_and(|value| !value.is_empty()) {
@@ -240,12 +249,12 @@ pub async fn reopen_by_force(source: &Server) -> anyhow::Result<()> {
             }
         }
     }
-    resume(source, may_open_later, Wait::UntilDue).await
+    resume(source, outage, may_open_later, Wait::UntilDue).await
 }
 
 /// Takes back what `finish` has done to the source's task queues and schedules. If the target `may_open_later`, this also outlasts
 /// the request for that.
-async fn resume(source: &Server, may_open_later: bool, wait: Wait) -> anyhow::Result<()> {
+async fn resume(source: &Server, outage: Option<Outage>, may_open_later: bool, wait: Wait) -> anyhow::Result<()> {
     let (open, since) = (while_successor(source, [None]), source.time());
     if !source.is_everstep() && !all_data(source).await?.keys().any(|key| key.starts_with(KEY_PREFIX)) {
         // No `finish` has written to this namespace's data, or may.
@@ -266,6 +275,6 @@ async fn resume(source: &Server, may_open_later: bool, wait: Wait) -> anyhow::Re
     let outcome = schedules::resume_all(&turn.server, ids?, wait).await?;
     reopened?;
     turn.end_after(&outcome).await;
-    let harmless = require_no_harm(&open, since).await.context("the source is open");
+    let harmless = require_no_harm(&open, outage, since).await.context("the source is open");
     outcome.require_all().and(harmless)
 }

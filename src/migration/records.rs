@@ -24,6 +24,11 @@ impl Records {
         owner::put_data(server, &key, value).await.map(|()| key)
     }
 
+    /// Adds this command's record with a number, which it never changes.
+    pub async fn add(&self, server: &Server, number: usize, value: String) -> Result<(), Failed> {
+        owner::put_data(server, &format!("{}{number}", self.own_prefix()), value).await
+    }
+
     pub async fn clear(server: &Server, keys: Vec<String>) -> Result<(), Failed> {
         match keys.is_empty() {
             true => Ok(()),

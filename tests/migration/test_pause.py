@@ -470,6 +470,21 @@ async def a_running_activity_is_refused_before_the_seal(source, commands):
     assert "--restart-activities" in errors and "its seal" not in errors
 
 
+async def so_is_one_that_has_timed_out_during_the_seal(source, commands):
+    async def is_retried():
+        return (await source.get_workflow_handle("order").describe()).raw_description.pending_activities[0].attempt > 1
+
+    await run_activity(source, schedule_activity("orders", start_to_close_timeout={"seconds": 15}))
+    with Held(commands.own, "ChangeMigration", "answer") as relay:
+        finish = await Commands(relay, commands.other, source.namespace).start("export finish", "--restart-activities")
+        assert await asyncio.to_thread(relay.has_arrived.wait, PATIENCE)
+        finish.kill()
+        await finish.communicate()
+    await eventually(is_retried)
+    errors = await commands.run("export finish", code=1)
+    assert "--restart-activities" in errors and "has timed out during the seal" in errors
+
+
 async def the_times_of_a_refused_export_outlast_later_pauses(source, commands):
     await source.start_activity("Pay", id="pay", task_queue="nobody", start_to_close_timeout=timedelta(hours=1))
     intervals = {"even": timedelta(seconds=1), "jittered": timedelta(seconds=2)}
@@ -523,6 +538,7 @@ def test_an_export_loses_no_waiting_action_unnoticed(tmp_path):
     cases = [
         an_overlap_is_refused_before_a_schedule_is_paused,
         a_running_activity_is_refused_before_the_seal,
+        so_is_one_that_has_timed_out_during_the_seal,
         the_times_of_a_refused_export_outlast_later_pauses,
         what_temporal_does_not_get_is_named,
     ]

@@ -116,22 +116,22 @@ class Case:
         assert count in (None, (await self.schedule.describe()).info.num_actions)
 
 
-async def resume_late_and_again(case, method, containing):
-    async with case.killed(UNDO, method, containing):
+async def resume_late_and_again(case):
+    async with case.killed(UNDO, "PatchSchedule", FIRST_PATCH):
         await asyncio.sleep(5)
     await case.commands.run(*UNDO)
 
 
 async def a_delayed_resumption_skips_no_time(case):
     await case.pause()
-    await resume_late_and_again(case, "PatchSchedule", FIRST_PATCH)
+    await resume_late_and_again(case)
     await case.assert_each_time_has_run_once()
     assert (await case.state()).note == LAST_PATCH.decode()
 
 
 async def a_delayed_resumption_skips_no_time_with_jitter(case):
     await case.pause(jitter=EVERY)
-    await resume_late_and_again(case, "PatchSchedule", FIRST_PATCH)
+    await resume_late_and_again(case)
     await case.assert_each_time_has_run_once()
 
 
@@ -423,14 +423,16 @@ async def an_import_takes_over_what_an_export_has_left_paused(case):
 
 async def a_delayed_resumption_keeps_to_a_limit(case):
     await case.pause(limit=30)
-    await resume_late_and_again(case, "PatchSchedule", FIRST_PATCH)
+    await resume_late_and_again(case)
     await case.assert_each_time_has_run_once(30)
     assert (await case.state()).remaining_actions == 0
 
 
 async def a_delayed_resumption_on_everstep_skips_no_time(case):
     await case.pause("SuspendSchedule", jitter=EVERY)
-    await resume_late_and_again(case, "ResumeSchedule", b"")
+    async with case.killed(UNDO, "ResumeSchedule"):
+        await asyncio.sleep(5)
+    assert "before a command had looked at all work" in await case.commands.run(*UNDO, code=1)
     await case.assert_each_time_has_run_once()
     assert (await case.state()).note is None
 
@@ -542,6 +544,18 @@ async def nor_does_one_that_may_not_record_it(case):
         assert (await case.state()).paused
         await case.commands.run(*UNDO, ACKNOWLEDGE)
         assert not (await case.state()).paused
+
+
+async def undo_names_those_times_after_later_ones_have_used_up_the_limit(case):
+    async def is_used_up():
+        return (await case.state()).remaining_actions == 0
+
+    await case.pause(limit=12)
+    assert (await case.state()).paused
+    await asyncio.sleep(3)
+    await case.schedule.unpause()
+    await eventually(is_used_up)
+    assert "skips the times from" in await case.commands.run(*UNDO, code=1)
 
 
 async def undo_names_those_times_in_a_later_run_of_the_scheduler(case):
@@ -742,13 +756,18 @@ async def nor_is_it_exported(case):
     await a_schedule_that_could_skip_times_is_not_paused(case)
 
 
-async def a_single_time_that_passes_as_the_pause_ends_is_taken(case):
+async def create_daily(case, limit=0):
+    """Its first time is late enough for a pause."""
     case.client = await Client.connect(case.source.address, namespace=case.namespace)
-    action = sdk.ScheduleActionStartWorkflow("Job", id="job", task_queue="jobs")
-    once = sdk.ScheduleState(limited_actions=True, remaining_actions=1)
     case.first = datetime.fromtimestamp(int(time.time()) + 35, UTC)
-    daily = sdk.Schedule(action, from_first(case, timedelta(days=1)), state=once)
+    action = sdk.ScheduleActionStartWorkflow("Job", id="job", task_queue="jobs")
+    state = sdk.ScheduleState(limited_actions=limit > 0, remaining_actions=limit)
+    daily = sdk.Schedule(action, from_first(case, timedelta(days=1)), state=state)
     case.schedule = await case.client.create_schedule("job", daily)
+
+
+async def a_single_time_that_passes_as_the_pause_ends_is_taken(case):
+    await create_daily(case, limit=1)
     async with case.killed(FINISH, "PatchSchedule"):
         pass
     async with case.killed(UNDO, "PatchSchedule", FIRST_PATCH):
@@ -763,6 +782,16 @@ async def times_that_overlap_only_in_a_backfill_are_named(case):
     poll = PollWorkflowTaskQueueRequest(namespace=case.namespace, task_queue={"name": "jobs"}, identity="worker")
     with contextlib.suppress(RPCError):
         await case.client.workflow_service.poll_workflow_task_queue(poll, timeout=timedelta(seconds=5))
+    assert "they cannot all start at once" in await case.commands.run(*UNDO, code=1)
+
+
+async def so_are_those_that_a_later_trigger_displaces(case):
+    await create_daily(case)
+    async with case.killed(FINISH, "PatchSchedule"):
+        pass
+    await sleep_until(case.first + EVERY)
+    await case.schedule.trigger()
+    await eventually(case.times)
     assert "they cannot all start at once" in await case.commands.run(*UNDO, code=1)
 
 
@@ -1043,6 +1072,7 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         nor_does_one_that_may_not_write_the_namespaces_data,
         finish_names_the_times_that_a_users_unpause_has_skipped,
         undo_names_those_times_in_a_later_run_of_the_scheduler,
+        undo_names_those_times_after_later_ones_have_used_up_the_limit,
         undo_names_a_limit_that_was_lowered_for_nothing,
         a_killed_command_takes_nothing_uncertain_with_it,
         nor_does_one_that_may_not_record_it,
@@ -1058,6 +1088,7 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         nor_is_one_that_a_later_time_would_replace,
         an_idle_schedule_with_a_limit_makes_up_for_its_first_time,
         times_that_overlap_only_in_a_backfill_are_named,
+        so_are_those_that_a_later_trigger_displaces,
         those_that_would_have_overlapped_without_workers_are_not,
         a_waiting_trigger_is_not_taken_for_a_skipped_time,
         a_paused_schedule_does_not_move_without_its_waiting_times,

@@ -157,7 +157,7 @@ pub async fn sleep_until(time: i64) {
 
 /// Finds out what became of the time that jitter has delayed when a pause `ended`, if its nominal time follows `after`.
 pub async fn fate(server: &Server, id: &str, schedule: &Schedule, after: i64, ended: i64) -> Result<Fate, Failed> {
-    let Some(due) = delayed_at(server, id, schedule, ended).await?.filter(|_| schedule.actions_left() > 0) else {
+    let Some(due) = delayed_at(server, id, schedule, ended).await?.filter(|_| schedule.has_had_actions()) else {
         return Ok(Fate::Taken);
     };
     if !all_times(server, id, after, due).await?.contains(&due) {

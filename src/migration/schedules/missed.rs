@@ -83,7 +83,7 @@ pub async fn since(
     let Some(&first) = times(server, id, from, latest).await?.first() else { return Ok(None) };
     let unknown = |times| format!("{server} does not show whether the schedule {id:?} skips {times}: {BACKFILL}");
     let Some((ended, backfilled)) = scheduler::resumption(server, id, after).await? else {
-        if !schedule.has_started(first) && first <= schedule.read_at && schedule.actions_left() > 0 {
+        if !schedule.has_started(first) && first <= schedule.read_at && schedule.has_had_actions() {
             uncertain::name(server, unknown(format!("its times from {} on", rfc3339(first)))).await?;
         }
         return Ok(None);

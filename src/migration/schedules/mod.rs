@@ -107,6 +107,17 @@ impl Schedule {
         }
     }
 
+    /// Like [`Self::remaining_actions`], but with those that the schedule has used since the migration's latest step.
+    fn noted_actions(&self) -> usize {
+        let noted = self.noted_timing.and_then(|timing| usize::try_from(timing.limit?).ok());
+        self.remaining_actions().max(noted.unwrap_or_default())
+    }
+
+    /// Returns whether the limit has had an action for a time around the migration's latest step.
+    fn has_had_actions(&self) -> bool {
+        self.actions_left() > 0 || self.noted_actions() > self.remaining_actions()
+    }
+
     /// Returns how many actions the limit allows besides the waiting ones.
     fn actions_left(&self) -> usize {
         self.remaining_actions().saturating_sub(usize::try_from(self.info().buffer_size).unwrap_or_default())
@@ -114,6 +125,14 @@ impl Schedule {
 
     fn is_idle(&self) -> bool {
         self.info().running_workflows.is_empty() && self.info().buffer_size == 0
+    }
+
+    /// Returns whether workflows are running, but only for triggers or times after this one.
+    fn runs_only_after(&self, time: i64) -> bool {
+        let info = self.info();
+        let later = info.recent_actions.iter().filter(|action| time_of(action.schedule_time) > time);
+        let later = Vec::from_iter(later.flat_map(|action| &action.start_workflow_result).map(|run| &run.workflow_id));
+        !info.running_workflows.is_empty() && info.running_workflows.iter().all(|run| later.contains(&&run.workflow_id))
     }
 
     /// Returns a number that grows by one with each pause, unpause and update, but not with an action.

@@ -76,19 +76,23 @@ async fn within_limit(
     let (Some(&(_, first)), Some(&(_, until))) = (missed.get(at_once), spans.last()) else { return Ok(spans) };
     let (skipped, is_counted) =
         (format!("times of its pause from {} on", rfc3339(first)), schedule.counted_until.is_some());
-    let has_actions = schedule.remaining_actions().saturating_add(is_counted.into()) > at_once;
+    let has_actions = schedule.noted_actions().saturating_add(is_counted.into()) > at_once;
+    let would_start =
+        schedule.waiting_times_max() > 0 || schedule.is_idle() && at_once == 0 || schedule.runs_only_after(first);
     if is_counted && at_once == 0 {
         let finding =
             format!("the schedule {id:?} skips {skipped}, although its limit was lowered for one: {BACKFILL}");
         uncertain::name(server, finding).await?;
-    } else if has_actions && (schedule.waiting_times_max() > 0 || schedule.is_idle() && at_once == 0) {
+    } else if has_actions && would_start {
         let why = "with its overlap policy and limit, a backfill can take only a time that starts at once";
         ensure!(
             server.lets_schedules_skip,
             "the schedule {id:?} cannot be resumed without skipping {skipped}, because {why}. With {CONSENT}, later times get \
              their actions"
         );
-        eprintln!("the schedule {id:?} skips {skipped}, because {why}");
+        if !is_counted {
+            eprintln!("the schedule {id:?} skips {skipped}, because {why}");
+        }
     } else if has_actions {
         name_overlaps(server, id, schedule, first).await?;
     }
@@ -98,7 +102,9 @@ async fn within_limit(
 /// Names the times that the overlap policy drops, unless a workflow would have been running during them anyway.
 async fn name_overlaps(server: &Server, id: &str, schedule: &Schedule, first: i64) -> anyhow::Result<()> {
     let stops = matches!(schedule.policies().overlap_policy(), Policy::CancelOther | Policy::TerminateOther);
-    if !(schedule.is_idle() || stops) || !has_had_workers(server, schedule).await? {
+    let would_start =
+        schedule.runs_only_after(first) || (schedule.is_idle() || stops) && has_had_workers(server, schedule).await?;
+    if !would_start {
         return Ok(());
     }
     let finding = format!(

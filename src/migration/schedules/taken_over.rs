@@ -45,9 +45,12 @@ pub async fn name(server: &Server, id: &str, schedule: &Schedule, had_note: bool
     let until = jitter::delayed_at(server, id, schedule, until).await?.unwrap_or(until);
     let is_counted = steps.counted_until.is_some();
     // An update may have replaced the spec that had those times, or the limit that allowed them.
-    let is_changed = timing::update_by(later, steps.timing.or(own.timing)) == Some(Update::ChangesTiming);
+    let timing = steps.timing.or(own.timing);
+    let is_changed = timing::update_by(later, timing) == Some(Update::ChangesTiming);
     let missed = times(server, id, after, until + LAG_MAX).await?;
-    let has_missed = schedule.remaining_actions() > 0 && !missed.into_iter().all(|time| schedule.has_started(time));
+    // Later times may have used the limit up.
+    let had_actions = timing.is_none_or(|timing| timing.limit != Some(0));
+    let has_missed = had_actions && !missed.into_iter().all(|time| schedule.has_started(time));
     let skips = is_counted || is_changed || has_missed;
     if skips {
         let limit = if is_counted { ", although its limit was lowered for them" } else { "" };

@@ -69,7 +69,7 @@ pub struct Server {
     pub acknowledges_uncertain: bool,
     /// The operator accepts that a schedule with a limit skips times of a pause on Temporal.
     pub lets_schedules_skip: bool,
-    pub(crate) findings: Arc<Findings>,
+    pub(crate) findings: Arc<tokio::sync::Mutex<Findings>>,
     /// This command has found that an earlier one has not ended.
     was_interrupted: Arc<AtomicBool>,
     /// The least by which the clock of an Everstep cluster is ahead of this machine's, or `i64::MIN` if it has not told.

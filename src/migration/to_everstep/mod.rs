@@ -44,7 +44,7 @@ use crate::{dropped, schedules, version};
 
 /// How long after a run has closed the source's lists may still lack it.
 const CLOSED_LAG_MAX: i64 = 5 * MINUTE;
-/// Requests per second that `finish` sends to the source by default.
+/// Requests per second that `finish` and `undo` send to the source by default.
 pub const FINISH_RATE: u32 = 2000;
 pub(super) const LOST_HAND_OVER: &str = "`finish` may have handed the namespace over, but this target was restored or recovered to an \
     earlier moment, and its original may be serving. `temporal operator namespace delete` removes this copy. If the original is lost, \

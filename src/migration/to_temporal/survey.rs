@@ -15,7 +15,7 @@ use crate::report::{Problem, Report};
 use crate::runs::{self, Described};
 use crate::server::Server;
 use crate::settings::{self, Names};
-use crate::{endpoints, schedules, standalone, Migration};
+use crate::{endpoints, outage, schedules, standalone, Migration};
 
 /// How long the source may take to settle. A workflow task times out after two minutes at most.
 const SETTLING_MAX: Duration = Duration::from_secs(150);
@@ -38,11 +38,11 @@ pub struct Survey {
 }
 
 impl Survey {
-    fn add(&mut self, run: &Described, awaits_replies: bool) {
+    fn add(&mut self, run: &Described, awaits_replies: bool, sealed: Option<i64>) {
         self.names.add_queue(&run.info.task_queue);
         let run_timeout = run.rest.execution_config.as_ref().and_then(|config| config.workflow_run_timeout.as_ref());
         self.runs_with_timeout += usize::from(nanos_or_zero(run_timeout) > 0);
-        for running in running_activities(run) {
+        for running in running_activities(run, sealed) {
             self.running_activities += 1;
             self.first_running.get_or_insert(running);
         }
@@ -77,9 +77,12 @@ impl Survey {
     }
 }
 
-/// Returns the activities of a run that workers have, in words.
-pub fn running_activities(run: &Described) -> impl Iterator<Item = String> + '_ {
-    let running = run.rest.pending_activities.iter().filter(|it| run.is_open() && it.last_started_time.is_some());
+/// Returns the activities of a run that workers have, or had when the source was `sealed`, in words.
+pub fn running_activities(run: &Described, sealed: Option<i64>) -> impl Iterator<Item = String> + '_ {
+    let running = run.rest.pending_activities.iter().filter(move |it| {
+        run.is_open()
+            && (it.last_started_time.is_some() || sealed.is_some_and(|since| outage::has_timed_out(it, since)))
+    });
     running.map(|it| format!("{:?} of the workflow {:?}", it.activity_id, run.execution.workflow_id))
 }
 
@@ -104,6 +107,7 @@ pub async fn obstacle_of_target(target: &Server) -> Option<Problem> {
 
 /// Describes the open runs, and reports those that cannot go on at Temporal after waiting that long for a worker.
 pub async fn open_runs(migration: &Arc<Migration>, wait: i64, report: &mut Report) -> anyhow::Result<Survey> {
+    let sealed = outage::began(&migration.source).await?;
     let mut described =
         runs::in_parallel(runs::listed(&migration.source, migration.source.open_runs_query().await?), |info| {
             let (migration, run) = (migration.clone(), runs::execution(&info));
@@ -124,7 +128,7 @@ pub async fn open_runs(migration: &Arc<Migration>, wait: i64, report: &mut Repor
         report.count("open_runs", 1);
         match super::run::obstacle(migration, &run) {
             Some(reason) => report.problem(Problem::of_run(&run.execution, reason)),
-            None => survey.add(&run, awaits_replies),
+            None => survey.add(&run, awaits_replies, sealed),
         }
     }
     Ok(survey)

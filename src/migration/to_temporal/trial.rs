@@ -113,25 +113,7 @@ pub async fn all(
         if has_target && schedules::is_foreign(&migration.target, &id).await? {
             report.problem(Problem::new("schedule", &id, ID_IS_TAKEN));
         }
-        if let Err(error) = schedules::require_no_skips(source, &id, &schedule).await {
-            report.problem(Problem::new("schedule", &id, error.downcast::<schedules::Refused>()?));
-        }
-        note_skipped_time(source, &id, &schedule, report).await?;
-        if trial.target.is_none() {
-            // `finish` does this once it has paused the schedule.
-            report_waiting_actions(source, &id, &schedule, report).await?;
-        }
-        let schedule = schedule.described;
-        let is_large =
-            schedule.schedule.as_ref().map_or(0, Message::encoded_len) > blob_bytes.unwrap_or(MESSAGE_BYTES_MAX);
-        let of_workflow = schedule
-            .schedule
-            .and_then(|it| it.action?.action)
-            .and_then(|Action::StartWorkflow(it)| it.search_attributes);
-        let unknown =
-            schedule.search_attributes.iter().chain(&of_workflow).find_map(|all| trial.unknown_attribute(all));
-        let reason = unknown.or_else(|| is_large.then(|| "it exceeds Temporal's limit.blobSize.error".into()));
-        reason.into_iter().for_each(|reason| report.problem(Problem::new("schedule", &id, reason)));
+        trial.schedule(&id, schedule, report).await?;
     }
     let wait = WORKERS_TIME + (now() - began) / count.max(1) * in_pause * EXPORT_FACTOR;
     Ok(Tried { wait, overlapping, running_activity: trial.running_activity.get().cloned() })
@@ -166,6 +148,30 @@ pub async fn report_waiting_actions(
 }
 
 impl Trial {
+    /// Reports what Temporal would refuse or lose of a schedule.
+    async fn schedule(&self, id: &str, schedule: Schedule, report: &mut Report) -> anyhow::Result<()> {
+        let source = &self.migration.source;
+        if let Err(error) = schedules::require_no_skips(source, id, &schedule).await {
+            report.problem(Problem::new("schedule", id, error.downcast::<schedules::Refused>()?));
+        }
+        note_skipped_time(source, id, &schedule, report).await?;
+        if self.target.is_none() {
+            // `finish` does this once it has paused the schedule.
+            report_waiting_actions(source, id, &schedule, report).await?;
+        }
+        let schedule = schedule.described;
+        let is_large =
+            schedule.schedule.as_ref().map_or(0, Message::encoded_len) > self.blob_bytes.unwrap_or(MESSAGE_BYTES_MAX);
+        let of_workflow = schedule
+            .schedule
+            .and_then(|it| it.action?.action)
+            .and_then(|Action::StartWorkflow(it)| it.search_attributes);
+        let unknown = schedule.search_attributes.iter().chain(&of_workflow).find_map(|all| self.unknown_attribute(all));
+        let reason = unknown.or_else(|| is_large.then(|| "it exceeds Temporal's limit.blobSize.error".into()));
+        reason.into_iter().for_each(|reason| report.problem(Problem::new("schedule", id, reason)));
+        Ok(())
+    }
+
     fn unknown_attribute(&self, all: &SearchAttributes) -> Option<String> {
         let name =
             all.indexed_fields.keys().find(|name| settings::is_custom(name) && !self.attributes.contains_key(*name))?;
@@ -182,7 +188,7 @@ impl Trial {
         let Some(described) = described.filter(|it| run::obstacle(migration, it).is_none()) else {
             return Ok(Ok(Vec::new()));
         };
-        if let Some(running) = survey::running_activities(&described).next() {
+        if let Some(running) = survey::running_activities(&described, None).next() {
             self.running_activity.get_or_init(|| running);
         }
         let _memory = migration.memory.reserve(&described).await;

@@ -23,7 +23,7 @@ pub async fn check_owner(migration: &Migration, phase: Phase, report: &mut Repor
     if !target.is_everstep() && to_temporal::find(migration).await?.is_some_and(|it| it.has_delayed) {
         report.problem(of_namespace("`finish` has yet to resume schedules that jitter has kept paused: run it again"));
     }
-    for finding in [uncertain::recorded(source).await?, uncertain::recorded(target).await?].concat() {
+    for finding in &uncertain::recorded(source).await? | &uncertain::recorded(target).await? {
         report.uncertain(Problem::new("namespace", &source.namespace, finding));
     }
     if matches!(phase, Phase::Finished(_) | Phase::Cut(_)) && !owner::may_take_over(migration, own).await? {

@@ -10,7 +10,7 @@ use proto::temporal::api::history::v1::HistoryEvent;
 use super::{is_late, Phase, Verdict};
 use crate::attempts::{self, Latest};
 use crate::runs::Described;
-use crate::{events, time_of, Migration};
+use crate::{events, outage, parse_rfc3339, time_of, Migration};
 
 const LOST_IN_PAUSE: &str = "has timed out at the source during the pause";
 const LOST_RESULT: &str = "was running at the hand-over, and has timed out at the target; it may have done its work";
@@ -20,7 +20,7 @@ const RETRIED: &str =
 const ABANDONED: &str = "an attempt was running at the hand-over, and the target does not show how it has ended";
 const NEAR_TIMEOUT: &str = "a timeout has passed close to the hand-over, perhaps for lack of workers";
 const LOST_TASK: &str =
-    "a workflow task has timed out close to the hand-over, so local activities that it has run may run again";
+    "a workflow task has timed out or failed again close to the hand-over, so local activities that it has run may run again";
 const UNKNOWN_USE: &str =
     "an activity has timed out at the source since the hand-over, so a late heartbeat or failure there no longer shows";
 /// For so long before and after the last `finish` began, workers may have been stopped for the move.
@@ -62,7 +62,7 @@ impl Run<'_> {
     /// Returns why the run cannot be vouched for.
     pub fn doubt(&self) -> Option<&'static str> {
         let (Phase::Finished(cut) | Phase::Cut(cut)) = self.phase else { return None };
-        let near = self.copied.iter().filter(|event| time_of(event.event_time).abs_diff(cut) < PAUSE_MAX);
+        let near = self.copied.iter().filter(|event| is_near(self.migration, cut, time_of(event.event_time)));
         let has_timed_out = near.clone().any(|event| match &event.attributes {
             Some(Attributes::ActivityTaskTimedOutEventAttributes(end)) => end.scheduled_event_id <= self.moved as i64,
             _ => event.event_type() == EventType::WorkflowExecutionTimedOut,
@@ -70,6 +70,13 @@ impl Run<'_> {
         let has_lost_task = near.take_while(|event| event.event_id <= self.moved as i64).any(|event| {
             matches!(&event.attributes, Some(Attributes::WorkflowTaskTimedOutEventAttributes(end)) if end.started_event_id > 0)
         });
+        // Only the end of a workflow task's first attempt has an event.
+        let task = self.original.rest.pending_workflow_task.filter(|task| task.attempt > 2);
+        let has_lost_task = has_lost_task
+            || task.map(|task| time_of(task.scheduled_time)).is_some_and(|time| {
+                is_near(self.migration, cut, time)
+                    && (self.migration.source.is_everstep() || !is_late(self.migration, self.phase, time))
+            });
         let mut later = self.history.iter().skip(self.moved);
         let is_unknown = !self.migration.source.is_everstep() && later.any(attempts::hides_last_use);
         let doubts = [(has_timed_out, NEAR_TIMEOUT), (is_unknown, UNKNOWN_USE), (has_lost_task, LOST_TASK)];
@@ -85,6 +92,13 @@ impl Run<'_> {
         let doubt = at_target.iter().find_map(|(id, it)| doubt_of_attempt(self.migration, cut, at_source.get(id), it));
         doubt.or(is_abandoned.then_some(ABANDONED))
     }
+}
+
+/// Returns whether a time is close to the hand-over, or in the seal before it, which an interrupted command prolongs.
+fn is_near(migration: &Migration, cut: i64, time: i64) -> bool {
+    let sealed =
+        migration.namespace.namespace_info.as_ref().and_then(|info| parse_rfc3339(info.data.get(outage::KEY)?));
+    time.abs_diff(cut) < PAUSE_MAX || sealed.is_some_and(|since| (since..cut).contains(&time))
 }
 
 /// Follows the attempt that was running at the hand-over. The source has started none since.
@@ -121,7 +135,7 @@ pub fn of_standalone(migration: &Migration, phase: Phase, original: &Standalone,
             return Some(Verdict::Differs(format!("it {LOST_RESULT}")));
         }
     }
-    let near_timeout = (has_timed_out && row.close_time.abs_diff(cut) < PAUSE_MAX).then_some(NEAR_TIMEOUT);
+    let near_timeout = (has_timed_out && is_near(migration, cut, row.close_time)).then_some(NEAR_TIMEOUT);
     if (1..=cut).contains(&closed_at_source) {
         return near_timeout.map(Verdict::Uncertain);
     }
