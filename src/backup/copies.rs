@@ -26,7 +26,7 @@ use super::{Source, Storage, StoredCluster};
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum attempts of `create`, which starts over if logs are purged or objects are lost while it runs.
 const ATTEMPTS_MAX: usize = 3;
-/// A copy that a split interrupts is repeated for so long after the latest split, at this interval.
+/// A copy that a split interrupts is repeated for so long after the split's latest step, at this interval.
 const SPLIT_TIMEOUT: Duration = Duration::from_secs(5);
 const SPLIT_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Longest wait for a shard's time to catch up with the other shards.
@@ -186,9 +186,8 @@ impl Copies {
 
     /// Repeats a copy that fails while the cluster splits a shard, because that removes the shard's replicas.
     async fn across_splits<T, F: Future<Output = anyhow::Result<T>>>(&self, copy: impl Fn() -> F) -> anyhow::Result<T> {
-        let mut until = Instant::now() + SPLIT_TIMEOUT;
+        let (mut known, mut until) = (self.source.progress_of_splits(), Instant::now() + SPLIT_TIMEOUT);
         loop {
-            let known = self.source.description().splits.len();
             let error = match copy().await {
                 Err(error) => error,
                 copied => return copied,
@@ -196,10 +195,10 @@ impl Copies {
             if self.source.refresh().await.is_err() {
                 return Err(error);
             }
-            let splits = self.source.description().splits.len();
+            let progress @ (splits, _) = self.source.progress_of_splits();
             let is_unsettled = self.source.is_splitting() || splits > self.known().stored.splits.len();
-            if splits > known {
-                until = Instant::now() + SPLIT_TIMEOUT;
+            if progress > known {
+                (known, until) = (progress, Instant::now() + SPLIT_TIMEOUT);
             } else if !is_unsettled || Instant::now() >= until {
                 return Err(error);
             }

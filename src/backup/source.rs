@@ -1,6 +1,7 @@
 //! Client for the cluster that is being backed up. It finds the nodes through their peer ports and chooses the replicas
 //! to copy from.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::time::Duration;
@@ -140,6 +141,12 @@ impl SourceCluster {
     pub(super) fn is_splitting(&self) -> bool {
         let status = &self.seen().status;
         status.planned_split.is_some() || !status.retired_shards.is_empty()
+    }
+
+    /// Returns a value that grows when a shard is split, and when a split shard is dropped.
+    pub(super) fn progress_of_splits(&self) -> (usize, Reverse<usize>) {
+        let status = &self.seen().status;
+        (status.splits.len(), Reverse(status.retired_shards.len()))
     }
 
     pub(super) async fn refresh_if_old(&self) -> anyhow::Result<()> {
