@@ -79,7 +79,7 @@ impl Latest {
         )
     }
 
-    /// Returns the number of the attempt that was running at a time, if none has started since.
+    /// Returns the number of the attempt that is running, or that has timed out after a time, if none has started since.
     pub fn running_at(&self, time: i64) -> Option<i32> {
         match self.follows_since.filter(|_| self.running_since == 0) {
             None => Some(self.number),

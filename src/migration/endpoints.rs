@@ -7,9 +7,11 @@ use proto::temporal::api::operatorservice::v1 as operator;
 use super::report::{Problem, Report};
 use super::server::{Failed, Server};
 use super::settings::{describe_queue, refusal};
-use super::Migration;
+use super::{owner, Migration};
 
 const KIND: &str = "Nexus endpoint";
+/// In the data of an Everstep source: a JSON array of the endpoints that had workers in the namespace at its latest seal.
+pub const SERVED_KEY: &str = "everstep-served-endpoints";
 
 async fn list(server: &Server) -> Result<Option<Vec<EndpointSpec>>, Failed> {
     let (mut request, mut all) =
@@ -46,6 +48,27 @@ async fn movable(source: &Server, report: &mut Report) -> anyhow::Result<Vec<End
     }
     report.counts.insert("nexus_endpoints", moved.len() as i64);
     Ok(moved)
+}
+
+/// Returns the value for [`SERVED_KEY`] just before a seal.
+pub async fn served(source: &Server) -> anyhow::Result<String> {
+    let mut names = Vec::new();
+    for spec in list(source).await?.into_iter().flatten() {
+        let Some(Variant::Worker(to)) = destination(&spec) else { continue };
+        if to.namespace == source.namespace
+            && !describe_queue(source, &to.task_queue, TaskQueueType::Nexus).await?.pollers.is_empty()
+        {
+            names.push(spec.name);
+        }
+    }
+    Ok(serde_json::to_string(&names)?)
+}
+
+/// Names the endpoints that had workers at the latest seal. A server keeps no trace of the requests that these have.
+pub async fn refused_answers(source: &Server) -> anyhow::Result<Vec<Problem>> {
+    let names = owner::names_in(source, SERVED_KEY, owner::data(source, SERVED_KEY).await?.as_deref().unwrap_or("[]"))?;
+    let reason = "the seal may have refused answers of its handlers, whose requests are then repeated with the same id";
+    Ok(names.iter().map(|name| Problem::new(KIND, name, reason)).collect())
 }
 
 fn destination(spec: &EndpointSpec) -> Option<&Variant> {
@@ -92,6 +115,9 @@ pub async fn copy(migration: &Migration, report: &mut Report) -> anyhow::Result<
 pub async fn verify(migration: &Migration, is_handed_over: bool, report: &mut Report) -> anyhow::Result<()> {
     for spec in check(migration, report).await?.into_iter().filter(|_| is_handed_over) {
         report.problem(Problem::new(KIND, &spec.name, "the target does not have it"));
+    }
+    if is_handed_over {
+        refused_answers(&migration.source).await?.into_iter().for_each(|problem| report.uncertain(problem));
     }
     Ok(())
 }

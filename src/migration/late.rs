@@ -73,6 +73,6 @@ pub async fn watch<T>(server: &Server, changes: impl Future<Output = anyhow::Res
 }
 
 /// Returns false where no command has written the namespace's data, or none may.
-async fn can_record(server: &Server) -> anyhow::Result<bool> {
+pub async fn can_record(server: &Server) -> anyhow::Result<bool> {
     Ok(owner::data(server, turn::KEY).await?.is_some())
 }

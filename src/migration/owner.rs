@@ -18,7 +18,7 @@ use super::outage::Outage;
 use super::schedules::Wait;
 use super::server::{Failed, Server};
 use super::turn::{self, Turn};
-use super::{fence, late, outage, schedules, uncertain, Migration};
+use super::{endpoints, fence, late, outage, schedules, uncertain, Migration};
 
 /// Prefix of the keys that migrations write into the data of Temporal's namespaces.
 pub const KEY_PREFIX: &str = "everstep-";
@@ -102,7 +102,9 @@ pub async fn require_no_other(migration: &Migration, own: Option<i64>) -> anyhow
 pub async fn seal(Migration { source, target, .. }: &Migration, own: i64) -> anyhow::Result<()> {
     if source.migration().await?.namespace.is_some_and(|row| row.migration.is_none()) {
         let cluster = target.cluster().map(|uuid| (CLUSTER_KEY, uuid.into()));
-        put_all_data(source, cluster.into_iter().chain([(outage::KEY, outage::beginning(source))])).await?;
+        let of_outage =
+            [(endpoints::SERVED_KEY, endpoints::served(source).await?), (outage::KEY, outage::beginning(source))];
+        put_all_data(source, cluster.into_iter().chain(of_outage)).await?;
     }
     source.change_migration(Kind::Seal(Seal { cut: false, successor: own })).await?;
     Ok(())
@@ -191,7 +193,8 @@ pub fn report_give_up<T>(reopened: anyhow::Result<T>) {
         Ok(_) => {}
         Err(error) if error.is::<uncertain::Unacknowledged>() => eprintln!("{error:#}"),
         Err(error) => eprintln!(
-            "The source may still be sealed, or have paused schedules or closed task queues, until you run `finish` or `undo`: {error:#}"
+            "The source may still be sealed, or have paused schedules or closed task queues, until you run `finish` or `undo`, \
+             or `undo --force` if the target is lost: {error:#}"
         ),
     }
 }
@@ -228,6 +231,10 @@ pub async fn require_no_harm(source: &Server, outage: Option<Outage>, since: i64
 /// Lets a source serve again, whoever has taken over by now.
 pub async fn reopen_by_force(source: &Server) -> anyhow::Result<()> {
     late::require_no_pause(source).await?;
+    if source.trusts_deadlines && !late::can_record(source).await? {
+        // Only the operator's word tells of an interruption here.
+        source.note_interruption();
+    }
     let seen = successor(source).await?;
     let mut closed = while_successor(source, [None, seen]);
     let mut may_open_later = false;

@@ -563,6 +563,15 @@ async def undo_names_those_times_in_a_later_run_of_the_scheduler(case):
     await take_over(case, UNDO, then=["force-continue-as-new"])
 
 
+async def so_does_one_that_may_not_write_the_namespaces_data(case):
+    await case.create()
+    with WithoutData(case.source) as case.source:
+        case.commands = Commands(case.target, case.source, case.namespace, TRUST)
+        async with case.killed(FINISH, "PatchSchedule"):
+            pass
+        await take_over(case, UNDO, then=["force-continue-as-new"])
+
+
 async def undo_names_a_limit_that_was_lowered_for_nothing(case):
     await case.pause(limit=1000)
     async with case.killed(UNDO, "UpdateSchedule"):
@@ -756,13 +765,13 @@ async def nor_is_it_exported(case):
     await a_schedule_that_could_skip_times_is_not_paused(case)
 
 
-async def create_daily(case, limit=0):
+async def create_daily(case, limit=0, **policy):
     """Its first time is late enough for a pause."""
     case.client = await Client.connect(case.source.address, namespace=case.namespace)
     case.first = datetime.fromtimestamp(int(time.time()) + 35, UTC)
     action = sdk.ScheduleActionStartWorkflow("Job", id="job", task_queue="jobs")
     state = sdk.ScheduleState(limited_actions=limit > 0, remaining_actions=limit)
-    daily = sdk.Schedule(action, from_first(case, timedelta(days=1)), state=state)
+    daily = sdk.Schedule(action, from_first(case, timedelta(days=1)), sdk.SchedulePolicy(**policy), state)
     case.schedule = await case.client.create_schedule("job", daily)
 
 
@@ -785,14 +794,25 @@ async def times_that_overlap_only_in_a_backfill_are_named(case):
     assert "they cannot all start at once" in await case.commands.run(*UNDO, code=1)
 
 
-async def so_are_those_that_a_later_trigger_displaces(case):
-    await create_daily(case)
+async def trigger_after_a_missed_time(case, **policy):
+    await create_daily(case, **policy)
     async with case.killed(FINISH, "PatchSchedule"):
         pass
     await sleep_until(case.first + EVERY)
     await case.schedule.trigger()
     await eventually(case.times)
-    assert "they cannot all start at once" in await case.commands.run(*UNDO, code=1)
+    return await case.commands.run(*UNDO, code=1)
+
+
+async def so_are_those_that_a_later_trigger_displaces(case):
+    assert "they cannot all start at once" in await trigger_after_a_missed_time(case)
+
+
+async def a_missed_time_does_not_terminate_a_later_workflow(case):
+    assert "would stop the workflow" in await trigger_after_a_missed_time(
+        case, overlap=sdk.ScheduleOverlapPolicy.TERMINATE_OTHER
+    )
+    assert (await case.schedule.describe()).info.num_actions == 1
 
 
 async def those_that_would_have_overlapped_without_workers_are_not(case):
@@ -1072,6 +1092,7 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         nor_does_one_that_may_not_write_the_namespaces_data,
         finish_names_the_times_that_a_users_unpause_has_skipped,
         undo_names_those_times_in_a_later_run_of_the_scheduler,
+        so_does_one_that_may_not_write_the_namespaces_data,
         undo_names_those_times_after_later_ones_have_used_up_the_limit,
         undo_names_a_limit_that_was_lowered_for_nothing,
         a_killed_command_takes_nothing_uncertain_with_it,
@@ -1089,6 +1110,7 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         an_idle_schedule_with_a_limit_makes_up_for_its_first_time,
         times_that_overlap_only_in_a_backfill_are_named,
         so_are_those_that_a_later_trigger_displaces,
+        a_missed_time_does_not_terminate_a_later_workflow,
         those_that_would_have_overlapped_without_workers_are_not,
         a_waiting_trigger_is_not_taken_for_a_skipped_time,
         a_paused_schedule_does_not_move_without_its_waiting_times,

@@ -1,18 +1,21 @@
 """What a seal that is given up has done to the work that was running."""
 
 import asyncio
+import contextlib
 from datetime import timedelta
 
 from by_hand import run_task, schedule_activity, take, take_activity
 from held import Held
 from servers import PATIENCE, Commands, Everstep, eventually, namespaces
 from temporalio.api.workflowservice.v1 import (
+    PollNexusTaskQueueRequest,
     PollWorkflowTaskQueueRequest,
     RespondWorkflowTaskCompletedRequest,
     RespondWorkflowTaskFailedRequest,
 )
 from temporalio.client import Client
 from temporalio.common import RetryPolicy
+from temporalio.service import RPCError
 
 UNDO, ACKNOWLEDGE = ["export undo", "--yes"], "--acknowledge-uncertain"
 SHORT, ONCE = {"start_to_close_timeout": {"seconds": 8}}, {"retry_policy": {"maximum_attempts": 1}}
@@ -101,11 +104,28 @@ async def a_killed_undo_leaves_the_whole_seal_uncertain(client, commands):
     assert "before a command had looked at all work" in finding
 
 
-async def verify_names_a_second_workflow_task_that_has_timed_out(client, commands):
+async def verify_names_what_has_timed_out_before_a_second_finish(client, commands):
     await begin_second_workflow_task(client, "second")
+    await client.start_activity("Charge", id="alone", task_queue="alone", start_to_close_timeout=timedelta(seconds=8))
+    await take_activity(client, "alone")
+    await seal(client, commands)
     await commands.run("export finish")
-    (problem,) = (await commands.run("export verify", code=1))["problems"]
-    assert "local activities" in problem["reason"]
+    found = {it["id"]: it["reason"] for it in (await commands.run("export verify", code=1))["problems"]}
+    assert len(found) == 2 and "local activities" in found["second"] and "retries an attempt" in found["alone"]
+
+
+async def nexus_handlers_are_named(client, commands):
+    for name in ("shop", "unused"):
+        to = f"--target-namespace {client.namespace} --target-task-queue {name}"
+        await asyncio.to_thread(commands.own.cli, f"operator nexus endpoint create --name {name} {to}")
+    poll = PollNexusTaskQueueRequest(namespace=client.namespace, task_queue={"name": "shop"}, identity="worker")
+    with contextlib.suppress(RPCError):
+        await client.workflow_service.poll_nexus_task_queue(poll, timeout=timedelta(seconds=3))
+    await seal(client, commands)
+    (finding,) = named_in(await commands.run(*UNDO, "--force", code=1))
+    assert 'Nexus endpoint "shop"' in finding
+    await commands.run("export finish", ACKNOWLEDGE)
+    assert [it["id"] for it in (await commands.run("export verify", code=1))["problems"]] == ["shop"]
 
 
 async def work_that_goes_on_is_not_named(client, commands):
@@ -136,7 +156,8 @@ def test_undo_names_the_work_that_a_seal_has_harmed(tmp_path):
     cases = [
         harm_is_named_until_it_is_acknowledged,
         a_killed_undo_leaves_the_whole_seal_uncertain,
-        verify_names_a_second_workflow_task_that_has_timed_out,
+        verify_names_what_has_timed_out_before_a_second_finish,
+        nexus_handlers_are_named,
         work_that_goes_on_is_not_named,
     ]
     with Everstep(tmp_path / "source", *namespaces(cases)) as source, Everstep(tmp_path / "target") as target:

@@ -25,7 +25,7 @@ use crate::progress::Progress;
 use crate::report::Problem;
 use crate::server::{Failed, Server};
 use crate::standalone::{CONCURRENCY, OPEN};
-use crate::{owner, parse_rfc3339, rfc3339, runs, uncertain};
+use crate::{endpoints, owner, parse_rfc3339, rfc3339, runs, uncertain};
 
 pub const KEY: &str = "everstep-sealed-since";
 /// By how much the times of a cluster's shards may differ, and how long its nodes may take to learn that the seal has ended.
@@ -176,6 +176,10 @@ pub async fn name_harm(source: &Server, outage: Option<Outage>, ended: i64) -> a
         sleep(RETRY_TIME).await;
         name_each(source, seal, stream::iter(unreported).map(Ok), true).await?;
     }
+    for problem in endpoints::refused_answers(source).await? {
+        uncertain::name(source, problem.to_string()).await?;
+    }
+    eprintln!("not checked: which timeouts will pass later, because the seal has used some of their time");
     Ok(owner::put_data(source, KEY, String::new()).await?)
 }
 

@@ -9,7 +9,7 @@ use statemachine::time::{MILLISECOND, SECOND};
 use tokio::time::sleep;
 
 use super::requests::Requests;
-use super::{all_times, describe, overtaken_since, scheduler, times, timing, Schedule, Span, LAG_MAX};
+use super::{all_times, describe, overlap, overtaken_since, scheduler, times, timing, Schedule, Span, LAG_MAX};
 use crate::report::Problem;
 use crate::server::Failed;
 use crate::{now, time_of, Server};
@@ -137,8 +137,8 @@ async fn difference(server: &Server, id: &str, schedule: &Schedule) -> Result<Op
     let after = continues_after(&ScheduleInfo { buffer_size: 1, ..info.clone() }, schedule.taken_until());
     let found = times(server, id, after, handled.unwrap_or(until + LAG_MAX)).await?;
     // Of the times that wait for a workflow to be stopped, only the last one starts.
-    let stops = matches!(policy, Policy::CancelOther | Policy::TerminateOther);
-    let lost = if stops { 1 } else { info.buffer_size } - found.len().min(schedule.waiting_times_max()) as i64;
+    let lost = if overlap::stops_others(schedule) { 1 } else { info.buffer_size }
+        - found.len().min(schedule.waiting_times_max()) as i64;
     let skipped = found.iter().filter(|time| **time < until - LAG_MAX).count() as i64 - info.buffer_size;
     let state = schedule.state();
     let takes_times = !state.paused && (!state.limited_actions || state.remaining_actions > info.buffer_size);

@@ -304,7 +304,9 @@ pub async fn is_foreign(server: &Server, id: &str) -> Result<bool, Failed> {
     if describe(server, id).await?.is_none_or(|schedule| schedule.has_note()) {
         return Ok(false);
     }
-    Ok(Requests::until(server, id, Request::is_own, true).await?.is_none_or(|all| all.last(Request::is_own).is_none()))
+    Ok(Requests::until(server, id, Request::is_own, Some(0))
+        .await?
+        .is_none_or(|all| all.last(Request::is_own).is_none()))
 }
 
 /// Reports the schedules that runs name and that exist, although the server does not list them.

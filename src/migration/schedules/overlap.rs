@@ -13,12 +13,18 @@ use crate::{rfc3339, settings, time_of, uncertain};
 const PAUSE_MAX: i64 = 15 * MINUTE;
 /// How long it may take to deduct a time from a limit and to backfill it.
 const BACKFILL_TIME: i64 = MINUTE;
+/// How long Temporal certainly lists a worker that has left. It forgets it after five minutes.
+const POLLERS_KEPT: i64 = 4 * MINUTE;
 const CONSENT: &str = "--let-schedules-skip";
 
 /// A backfill ignores a limit, so its times are deducted beforehand. One that waits could then be replaced by a later time, or be
 /// deducted again in the next move.
 pub fn must_start_at_once(schedule: &Schedule) -> bool {
     schedule.state().limited_actions && schedule.policies().overlap_policy() != Policy::AllowAll
+}
+
+pub fn stops_others(schedule: &Schedule) -> bool {
+    matches!(schedule.policies().overlap_policy(), Policy::CancelOther | Policy::TerminateOther)
 }
 
 /// Fails with [`Refused`] if a pause that begins now, and ends on Temporal, may have times that cannot start at once.
@@ -54,6 +60,14 @@ pub async fn to_backfill(
     }
     if must_start_at_once(schedule) {
         return within_limit(server, id, schedule, spans, missed).await;
+    }
+    let last = missed.last().filter(|(_, last)| stops_others(schedule) && schedule.runs_only_after(*last));
+    if let Some((_, &(_, until))) = last.zip(spans.last()) {
+        let finding = format!(
+            "the schedule {id:?} skips times of its pause from {} on, because they would stop the workflow of a later trigger or time",
+            rfc3339(missed[0].1)
+        );
+        return uncertain::name(server, finding).await.map(|()| vec![(until, until)]);
     }
     if missed.len() > usize::from(schedule.is_idle()) + schedule.waiting_times_max() {
         name_overlaps(server, id, schedule, missed[0].1).await?;
@@ -101,9 +115,8 @@ async fn within_limit(
 
 /// Names the times that the overlap policy drops, unless a workflow would have been running during them anyway.
 async fn name_overlaps(server: &Server, id: &str, schedule: &Schedule, first: i64) -> anyhow::Result<()> {
-    let stops = matches!(schedule.policies().overlap_policy(), Policy::CancelOther | Policy::TerminateOther);
-    let would_start =
-        schedule.runs_only_after(first) || (schedule.is_idle() || stops) && has_had_workers(server, schedule).await?;
+    let would_start = schedule.runs_only_after(first)
+        || (schedule.is_idle() || stops_others(schedule)) && may_have_had_workers(server, schedule).await?;
     if !would_start {
         return Ok(());
     }
@@ -115,8 +128,11 @@ async fn name_overlaps(server: &Server, id: &str, schedule: &Schedule, first: i6
     uncertain::name(server, finding).await
 }
 
-async fn has_had_workers(server: &Server, schedule: &Schedule) -> Result<bool, Failed> {
+async fn may_have_had_workers(server: &Server, schedule: &Schedule) -> Result<bool, Failed> {
     let Some(pause) = schedule.pause else { return Ok(false) };
+    if schedule.read_at - pause.time > POLLERS_KEPT {
+        return Ok(true);
+    }
     let pollers = settings::describe_queue(server, schedule.task_queue(), TaskQueueType::Workflow).await?.pollers;
     Ok(pollers.iter().any(|poller| time_of(poller.last_access_time) > pause.time))
 }

@@ -76,18 +76,22 @@ impl Requests {
         Ok(all.add_run(server, id, String::new(), is_enough).await?.map(|_| all))
     }
 
-    /// Reads back to the latest request that is wanted. Returns `None` if the history cannot be read that far.
+    /// Reads back to the latest request that is wanted: within the scheduler's latest run, or else back to a time. Returns `None` if
+    /// the history cannot be read that far.
     pub async fn until(
         server: &Server,
         id: &str,
         is_wanted: impl Fn(&Request) -> bool + Copy,
-        in_earlier_runs: bool,
+        back_to: Option<i64>,
     ) -> Result<Option<Self>, Failed> {
         let (mut all, mut run_id) = (Self::default(), String::new());
         for _ in 0..scheduler::RUNS_MAX {
-            match all.add_run(server, id, run_id, |all, _| all.last(is_wanted).is_some()).await? {
+            match all
+                .add_run(server, id, run_id, |all, time| all.last(is_wanted).is_some() || Some(time) < back_to)
+                .await?
+            {
                 None => break,
-                Some(earlier) if earlier.is_empty() || !in_earlier_runs => return Ok(Some(all)),
+                Some(earlier) if earlier.is_empty() || back_to.is_none() => return Ok(Some(all)),
                 Some(earlier) => run_id = earlier,
             }
         }

@@ -18,7 +18,8 @@ pub async fn name(server: &Server, id: &str, schedule: &Schedule, had_note: bool
     }
     let is_own = |request: &Request| request.is_own() && !request.is_dropped;
     // The migration's latest request can be in an earlier run of the scheduler if its command was interrupted.
-    let Some(requests) = Requests::until(server, id, is_own, server.was_interrupted()).await? else {
+    let back_to = server.unrecorded_since().or(server.was_interrupted().then_some(0));
+    let Some(requests) = Requests::until(server, id, is_own, back_to).await? else {
         let may_be = server.was_interrupted() && !had_note && !schedule.state().paused;
         if may_be && !scheduler::is_chasm(server, id).await? {
             uncertain::name(server, format!(

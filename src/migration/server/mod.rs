@@ -72,6 +72,8 @@ pub struct Server {
     pub(crate) findings: Arc<tokio::sync::Mutex<Findings>>,
     /// This command has found that an earlier one has not ended.
     was_interrupted: Arc<AtomicBool>,
+    /// Since when commands may have run of which the namespace's data has no record.
+    unrecorded_since: Arc<OnceLock<i64>>,
     /// The least by which the clock of an Everstep cluster is ahead of this machine's, or `i64::MIN` if it has not told.
     clock_lead: Arc<AtomicI64>,
     /// The data format of an Everstep cluster. Version 0.3.0 tells 0.
@@ -121,6 +123,7 @@ impl Server {
             lets_schedules_skip: false,
             findings: Arc::default(),
             was_interrupted: Arc::default(),
+            unrecorded_since: Arc::default(),
             clock_lead: Arc::new(AtomicI64::new(i64::MIN)),
             format: None,
             version: Version::default(),
@@ -172,6 +175,14 @@ impl Server {
 
     pub(crate) fn was_interrupted(&self) -> bool {
         self.was_interrupted.load(Relaxed)
+    }
+
+    pub(crate) fn note_unrecorded_since(&self, time: i64) {
+        self.unrecorded_since.get_or_init(|| time);
+    }
+
+    pub(crate) fn unrecorded_since(&self) -> Option<i64> {
+        self.unrecorded_since.get().copied()
     }
 
     /// Sends a request once.

@@ -20,6 +20,8 @@ use crate::{late, owner, Migration};
 
 /// A new import has this claim.
 const COPY_CLAIM: u64 = 0;
+/// The most by which the clocks of the two servers may differ.
+const CLOCK_MARGIN: i64 = statemachine::time::MINUTE;
 
 #[derive(Clone, Copy)]
 pub struct Claim {
@@ -71,7 +73,9 @@ impl Claim {
 }
 
 pub async fn undo(migration: &Migration) -> anyhow::Result<bool> {
-    let (target, epoch) = (&migration.target, unfinished(migration).await?.import_epoch);
+    let (target, import) = (&migration.target, unfinished(migration).await?);
+    let epoch = import.import_epoch;
+    note_earlier_commands(&migration.source, &import).await?;
     target.change_import(epoch, Kind::Claim(ops::Claim { claim: UNDO_CLAIM, only_from: 0 })).await?;
     late::require_no_pause(&migration.source).await?;
     let undone = async {
@@ -89,6 +93,17 @@ pub async fn undo(migration: &Migration) -> anyhow::Result<bool> {
             "the `undo` is not complete: run it again, or `verify` if another command has run `finish` meanwhile",
         ),
     }
+}
+
+/// Where the source's data has no record of commands, the import's beginning and its previous claim tell of them.
+pub async fn note_earlier_commands(source: &Server, import: &Namespace) -> anyhow::Result<()> {
+    if !late::can_record(source).await? {
+        source.note_unrecorded_since(import.import_epoch - CLOCK_MARGIN);
+        if claim_of(import) != Some(COPY_CLAIM) {
+            source.note_interruption();
+        }
+    }
+    Ok(())
 }
 
 /// Returns whether no `finish` but that with the claim `own` has claimed or finished an import.

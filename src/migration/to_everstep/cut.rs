@@ -19,7 +19,7 @@ use statemachine::migration::MESSAGE_TIME;
 use statemachine::tables::id_bytes;
 use tokio::time::{sleep, sleep_until, Instant};
 
-use super::claim::Claim;
+use super::claim::{note_earlier_commands, Claim};
 use super::run::{Copier, Outcome};
 use super::{
     begin, copier, namespace, record, require_movable, require_no_hand_over, rewind, standalone, standing, with_copies,
@@ -126,11 +126,13 @@ async fn hand_over(
     durable::require_for_seal(&migration.source, concessions).await?;
     let (began, target) = (now(), &migration.target);
     let lost_at = target.migration().await?.lost_at;
-    let claim = Claim::for_finish(migration, &begin(migration).await?).await?;
+    let import = begin(migration).await?;
+    let claim = Claim::for_finish(migration, &import).await?;
     let epoch = claim.epoch;
     let claimed = claim.guard(migration);
     let turn = Turn::take(&claimed.source).await?;
     late::require_none(&migration.source).await?;
+    note_earlier_commands(&migration.source, &import).await?;
     turn.await_interrupted().await;
     // Until it is sealed, an Everstep source serves its workers, and `verify` must not take them for late ones.
     let is_serving = migration.source.is_everstep() && owner::successor(&migration.source).await?.is_none();

@@ -24,7 +24,7 @@ const LOST_TASK: &str =
 const UNKNOWN_USE: &str =
     "an activity has timed out at the source since the hand-over, so a late heartbeat or failure there no longer shows";
 /// For so long before and after the last `finish` began, workers may have been stopped for the move.
-const PAUSE_MAX: u64 = 15 * statemachine::time::MINUTE.unsigned_abs();
+const PAUSE_MAX: i64 = 15 * statemachine::time::MINUTE;
 
 /// A run on both sides. The first `moved` events of the two histories are equal.
 pub struct Run<'r> {
@@ -94,22 +94,27 @@ impl Run<'_> {
     }
 }
 
-/// Returns whether a time is close to the hand-over, or in the seal before it, which an interrupted command prolongs.
+/// Returns since when workers may have been unable to report. An interrupted command prolongs a seal.
+fn pause_began(migration: &Migration, cut: i64) -> i64 {
+    let data = migration.namespace.namespace_info.as_ref().map(|info| &info.data);
+    let sealed = data.and_then(|data| parse_rfc3339(data.get(outage::KEY)?));
+    sealed.unwrap_or(cut).min(cut - PAUSE_MAX)
+}
+
 fn is_near(migration: &Migration, cut: i64, time: i64) -> bool {
-    let sealed =
-        migration.namespace.namespace_info.as_ref().and_then(|info| parse_rfc3339(info.data.get(outage::KEY)?));
-    time.abs_diff(cut) < PAUSE_MAX || sealed.is_some_and(|since| (since..cut).contains(&time))
+    (pause_began(migration, cut)..cut + PAUSE_MAX).contains(&time)
 }
 
 /// Follows the attempt that was running at the hand-over. The source has started none since.
 fn doubt_of_attempt(migration: &Migration, cut: i64, source: Option<&Latest>, target: &Latest) -> Option<&'static str> {
-    let may_be_moved = source.is_none_or(|source| source.running_at(cut).is_some());
+    let began = pause_began(migration, cut);
+    let may_be_moved = source.is_none_or(|source| source.running_at(began).is_some());
     if may_be_moved && target.running_since > 0 && !is_late(migration, Phase::Finished(cut), target.running_since) {
         return Some(AWAITS_RESULT);
     }
     let is_retried = match source {
         // Only the next attempt shows how an attempt has ended.
-        Some(source) => source.running_at(cut).is_some_and(|number| match target.number.saturating_sub(number) {
+        Some(source) => source.running_at(began).is_some_and(|number| match target.number.saturating_sub(number) {
             ..=0 => false,
             1 => target.follows_timeout,
             2.. => true,
