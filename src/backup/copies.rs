@@ -186,7 +186,7 @@ impl Copies {
 
     /// Repeats a copy that fails while the cluster splits a shard, because that removes the shard's replicas.
     async fn across_splits<T, F: Future<Output = anyhow::Result<T>>>(&self, copy: impl Fn() -> F) -> anyhow::Result<T> {
-        let (mut known, mut until) = (self.source.progress_of_splits(), Instant::now() + SPLIT_TIMEOUT);
+        let (mut known, mut until) = (self.source.progress_of_splits(), None);
         loop {
             let error = match copy().await {
                 Err(error) => error,
@@ -198,8 +198,8 @@ impl Copies {
             let progress @ (splits, _) = self.source.progress_of_splits();
             let is_unsettled = self.source.is_splitting() || splits > self.known().stored.splits.len();
             if progress > known {
-                (known, until) = (progress, Instant::now() + SPLIT_TIMEOUT);
-            } else if !is_unsettled || Instant::now() >= until {
+                (known, until) = (progress, None);
+            } else if !is_unsettled || Instant::now() >= *until.get_or_insert(Instant::now() + SPLIT_TIMEOUT) {
                 return Err(error);
             }
             tokio::time::sleep(SPLIT_RETRY_DELAY).await;

@@ -7,11 +7,9 @@ use proto::temporal::api::operatorservice::v1 as operator;
 use super::report::{Problem, Report};
 use super::server::{Failed, Server};
 use super::settings::{describe_queue, refusal};
-use super::{owner, Migration};
+use super::Migration;
 
 const KIND: &str = "Nexus endpoint";
-/// In the data of an Everstep source: a JSON array of the endpoints that had workers in the namespace at its latest seal.
-pub const SERVED_KEY: &str = "everstep-served-endpoints";
 
 async fn list(server: &Server) -> Result<Option<Vec<EndpointSpec>>, Failed> {
     let (mut request, mut all) =
@@ -50,25 +48,18 @@ async fn movable(source: &Server, report: &mut Report) -> anyhow::Result<Vec<End
     Ok(moved)
 }
 
-/// Returns the value for [`SERVED_KEY`] just before a seal.
-pub async fn served(source: &Server) -> anyhow::Result<String> {
-    let mut names = Vec::new();
-    for spec in list(source).await?.into_iter().flatten() {
-        let Some(Variant::Worker(to)) = destination(&spec) else { continue };
-        if to.namespace == source.namespace
-            && !describe_queue(source, &to.task_queue, TaskQueueType::Nexus).await?.pollers.is_empty()
-        {
-            names.push(spec.name);
-        }
-    }
-    Ok(serde_json::to_string(&names)?)
-}
-
-/// Names the endpoints that had workers at the latest seal. A server keeps no trace of the requests that these have.
-pub async fn refused_answers(source: &Server) -> anyhow::Result<Vec<Problem>> {
-    let names = owner::names_in(source, SERVED_KEY, owner::data(source, SERVED_KEY).await?.as_deref().unwrap_or("[]"))?;
+/// Names the endpoints that lead to a sealed namespace. A server keeps no trace of the requests that handlers have, and does not
+/// list a worker that is shutting down.
+pub async fn refused_answers(source: &Server) -> Result<Vec<Problem>, Failed> {
+    let is_own = |spec: &EndpointSpec| matches!(destination(spec), Some(Variant::Worker(to)) if to.namespace == source.namespace);
     let reason = "the seal may have refused answers of its handlers, whose requests are then repeated with the same id";
-    Ok(names.iter().map(|name| Problem::new(KIND, name, reason)).collect())
+    Ok(list(source)
+        .await?
+        .into_iter()
+        .flatten()
+        .filter(is_own)
+        .map(|spec| Problem::new(KIND, &spec.name, reason))
+        .collect())
 }
 
 fn destination(spec: &EndpointSpec) -> Option<&Variant> {
@@ -116,7 +107,7 @@ pub async fn verify(migration: &Migration, is_handed_over: bool, report: &mut Re
     for spec in check(migration, report).await?.into_iter().filter(|_| is_handed_over) {
         report.problem(Problem::new(KIND, &spec.name, "the target does not have it"));
     }
-    if is_handed_over {
+    if is_handed_over && migration.source.is_everstep() {
         refused_answers(&migration.source).await?.into_iter().for_each(|problem| report.uncertain(problem));
     }
     Ok(())

@@ -31,6 +31,7 @@ mod owner;
 mod progress;
 mod records;
 mod references;
+mod reopen;
 mod report;
 mod runs;
 mod schedules;
@@ -52,7 +53,7 @@ use everstep_base::boxed;
 use proto::temporal::api::workflowservice::v1::DescribeNamespaceResponse;
 use statemachine::state::migration::Stage;
 
-pub use self::owner::reopen_by_force;
+pub use self::reopen::reopen_by_force;
 pub use self::report::Report;
 pub use self::server::Server;
 pub use self::to_everstep::FINISH_RATE;
@@ -152,7 +153,7 @@ impl Migration {
         version::require_exportable(&self.source)?;
         archive::flush_source(self).await?;
         if !self.source.is_everstep() || owner::successor(&self.source).await?.is_none() {
-            owner::require_no_harm(&self.source, None, self.source.time()).await?;
+            reopen::require_no_harm(&self.source, None, self.source.time()).await?;
         }
         match self.target.is_everstep() {
             true => to_everstep::finish(self, concessions).await,

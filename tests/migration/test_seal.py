@@ -1,21 +1,18 @@
 """What a seal that is given up has done to the work that was running."""
 
 import asyncio
-import contextlib
 from datetime import timedelta
 
 from by_hand import run_task, schedule_activity, take, take_activity
 from held import Held
 from servers import PATIENCE, Commands, Everstep, eventually, namespaces
 from temporalio.api.workflowservice.v1 import (
-    PollNexusTaskQueueRequest,
     PollWorkflowTaskQueueRequest,
     RespondWorkflowTaskCompletedRequest,
     RespondWorkflowTaskFailedRequest,
 )
 from temporalio.client import Client
 from temporalio.common import RetryPolicy
-from temporalio.service import RPCError
 
 UNDO, ACKNOWLEDGE = ["export undo", "--yes"], "--acknowledge-uncertain"
 SHORT, ONCE = {"start_to_close_timeout": {"seconds": 8}}, {"retry_policy": {"maximum_attempts": 1}}
@@ -115,12 +112,8 @@ async def verify_names_what_has_timed_out_before_a_second_finish(client, command
 
 
 async def nexus_handlers_are_named(client, commands):
-    for name in ("shop", "unused"):
-        to = f"--target-namespace {client.namespace} --target-task-queue {name}"
-        await asyncio.to_thread(commands.own.cli, f"operator nexus endpoint create --name {name} {to}")
-    poll = PollNexusTaskQueueRequest(namespace=client.namespace, task_queue={"name": "shop"}, identity="worker")
-    with contextlib.suppress(RPCError):
-        await client.workflow_service.poll_nexus_task_queue(poll, timeout=timedelta(seconds=3))
+    create = f"operator nexus endpoint create --name shop --target-namespace {client.namespace} --target-task-queue q"
+    await asyncio.to_thread(commands.own.cli, create)
     await seal(client, commands)
     (finding,) = named_in(await commands.run(*UNDO, "--force", code=1))
     assert 'Nexus endpoint "shop"' in finding

@@ -78,11 +78,11 @@ async def move_out(temporal, cluster):
     temporal.cli("operator nexus endpoint delete --name pay")
     cluster.concurrency("set -n leaving -t q --workflow-type Open --per-key 1")
     assert "Temporal has no such limit" in " ".join((await commands.run("export check"))["notes"])
-    assert "--overlap-schedules" in await commands.run("export finish", code=1)
+    assert "--overlap-schedules" in await commands.run("export finish", "--acknowledge-uncertain", code=1)
     await commands.run("export finish", "--overlap-schedules")
     assert limit(temporal, "leaving", "idle")["requestsPerSecond"] == 7
-    await commands.run("export verify")
+    assert (await commands.run("export verify", "--allow-uncertain"))["problem_count"] == 1, "the endpoint's handlers"
     temporal.cli("operator nexus endpoint delete --name pay")
     assert "does not have it" in json.dumps(await commands.run("export verify", code=1))
-    await commands.run("export undo", "--force", "--yes")
+    assert "answers of its handlers" in await commands.run("export undo", "--force", "--yes", code=1)
     assert "both may be serving" in json.dumps(await commands.run("export verify", code=1))

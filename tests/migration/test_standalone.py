@@ -146,6 +146,8 @@ def test_they_move_between_two_clusters(tmp_path):
                 return [await source.workflow_service.terminate_nexus_operation_execution(request)]
 
         await eventually(terminate)
+        old.cli("operator nexus endpoint delete --name pay")
+        await commands.run("import undo", "--force", "--yes", "--acknowledge-uncertain")
         await move(commands, source, target)
         request = api.DescribeNexusOperationExecutionRequest(**operation, include_outcome=True)
         before, after = [

@@ -124,9 +124,9 @@ fn or_unreadable<T>(read: Result<T, Failed>, unreadable: T) -> Result<T, Failed>
 /// What was pending at the end of a seal, where that is of interest.
 pub struct Outage(HashMap<Item, Pending>);
 
-/// Returns the value for [`KEY`] just before a seal.
-pub fn beginning(source: &Server) -> String {
-    rfc3339(source.time() - MARGIN)
+/// Returns the value for [`KEY`] just before a seal. It also covers an earlier one that another command is still looking at.
+pub async fn beginning(source: &Server) -> anyhow::Result<String> {
+    Ok(rfc3339(began(source).await?.unwrap_or(source.time() - MARGIN)))
 }
 
 /// Returns when a seal has begun that no command has looked at.

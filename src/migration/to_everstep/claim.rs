@@ -16,7 +16,7 @@ use crate::schedules::Wait;
 use crate::server::Server;
 use crate::turn::Turn;
 use crate::uncertain::Unacknowledged;
-use crate::{late, owner, Migration};
+use crate::{late, owner, reopen, Migration};
 
 /// A new import has this claim.
 const COPY_CLAIM: u64 = 0;
@@ -59,7 +59,7 @@ impl Claim {
     async fn reopen(&self, migration: &Migration, wait: Wait) -> anyhow::Result<Option<i64>> {
         let id = self.id;
         let alone = Condition::new(&migration.target, move |target| async move { is_alone(&target, id).await });
-        owner::reopen(&migration.source.only_while(alone), &migration.target, self.epoch, wait).await
+        reopen::for_copy(&migration.source.only_while(alone), &migration.target, self.epoch, wait).await
     }
 
     /// Takes back what a `finish` that has failed has done to the source, unless another one has taken over.

@@ -34,7 +34,7 @@ use crate::server::Server;
 use crate::settings::{self, Names};
 use crate::turn::Turn;
 use crate::workers::{Queues, Watch};
-use crate::{durable, endpoints, fence, late, now, owner, runs, Concessions, Migration};
+use crate::{durable, endpoints, fence, late, now, owner, reopen, runs, Concessions, Migration};
 
 /// How long the source is left alone before the last pass, so that the pass finds the clients that still use it.
 const QUIET_TIME: Duration = Duration::from_secs(5);
@@ -151,14 +151,14 @@ async fn hand_over(
     };
     let prepared = prepared.await;
     if !matches!(prepared, Ok(true)) {
-        owner::report_give_up(claim.give_up(migration, &turn).await);
+        reopen::report_give_up(claim.give_up(migration, &turn).await);
         return prepared.map(|_| None);
     }
     let finish = FinishImport { closed_since: began - MESSAGE_TIME, began, claim: claim.id };
     match while_closed(migration, epoch).change_import(epoch, Kind::FinishImport(finish)).await {
         // If a later attempt was not sent, an earlier one may have opened the target.
         Err(refused) if refused.is_failed_precondition() && !refused.is_withheld => {
-            owner::report_give_up(claim.give_up(migration, &turn).await);
+            reopen::report_give_up(claim.give_up(migration, &turn).await);
             Err(refused.into())
         }
         finished => finished

@@ -28,8 +28,8 @@ use crate::settings::{self, refusal, Names};
 use crate::to_everstep::SEALING_TIME;
 use crate::turn::Turn;
 use crate::{
-    durable, endpoints, late, messages, now, owner, rfc3339, runs, schedules, standalone, uncertain, Concessions,
-    Migration, Server,
+    durable, endpoints, late, messages, now, owner, reopen, rfc3339, runs, schedules, standalone, uncertain,
+    Concessions, Migration, Server,
 };
 
 /// Runs that closed this shortly before the cut may not have told their parents and children yet.
@@ -45,8 +45,8 @@ pub async fn finish(migration: &Arc<Migration>, concessions: Concessions) -> any
         None => {
             let prepared = prepare(migration, &created, concessions, &mut report).await;
             if !matches!(prepared, Ok(Some(_))) {
-                owner::report_give_up(
-                    owner::reopen(&migration.source, &migration.target, created.successor(), Wait::Briefly).await,
+                reopen::report_give_up(
+                    reopen::for_copy(&migration.source, &migration.target, created.successor(), Wait::Briefly).await,
                 );
             }
             let Some(prepared) = prepared? else {

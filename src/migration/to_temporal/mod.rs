@@ -32,7 +32,7 @@ use super::progress::Progress;
 use super::report::{Problem, Report};
 use super::schedules::Wait;
 use super::settings::{self, Names};
-use super::{messages, name_is_taken, now, owner, rfc3339, runs, Migration, Server};
+use super::{messages, name_is_taken, now, owner, reopen, rfc3339, runs, Migration, Server};
 
 /// Keys in the data of the target's namespace: the source's namespace id, the time before which all closed runs are
 /// copied, the cut, from which on Temporal may have open runs, and the end of `finish`.
@@ -266,7 +266,7 @@ pub(super) async fn undo(migration: &Migration) -> anyhow::Result<bool> {
     let (own, id) = (created.successor(), &created.target.namespace_id);
     ensure!(!owner::is_cut_for(source, own).await?, owner::IS_CUT);
     owner::put_data(&created.until(target, CUT_KEY), UNDONE_KEY, id.clone()).await?;
-    ensure!(owner::reopen(source, target, own, Wait::UntilDue).await? != Some(own), owner::IS_CUT);
+    ensure!(reopen::for_copy(source, target, own, Wait::UntilDue).await? != Some(own), owner::IS_CUT);
     for _ in 0..DELETIONS_MAX {
         target.call(DeleteNamespaceRequest { namespace_id: id.clone(), ..Default::default() }).await?;
         if target.describe_namespace().await?.and_then(|it| it.namespace_info).is_none_or(|info| info.id != *id) {
