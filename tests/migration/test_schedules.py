@@ -815,6 +815,21 @@ async def a_missed_time_does_not_terminate_a_later_workflow(case):
     assert (await case.schedule.describe()).info.num_actions == 1
 
 
+async def a_trigger_that_crosses_the_backfill_is_named(case):
+    await case.pause(policy=sdk.SchedulePolicy())
+    async with case.stalled(UNDO, "PatchSchedule", "request", FIRST_PATCH) as (relay, undo):
+        await case.schedule.trigger()
+        relay.is_released.set()
+        assert b"were made up for" in (await undo.communicate())[1] and undo.returncode == 1
+
+
+async def so_is_one_that_crosses_that_of_a_killed_undo(case):
+    await case.pause(policy=sdk.SchedulePolicy())
+    async with case.killed(UNDO, "PatchSchedule", FIRST_PATCH):
+        await case.schedule.trigger()
+    assert "were made up for" in await case.commands.run(*UNDO, code=1)
+
+
 async def those_that_would_have_overlapped_without_workers_are_not(case):
     await case.pause(policy=sdk.SchedulePolicy())
     await case.commands.run(*UNDO)
@@ -1111,6 +1126,8 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         times_that_overlap_only_in_a_backfill_are_named,
         so_are_those_that_a_later_trigger_displaces,
         a_missed_time_does_not_terminate_a_later_workflow,
+        a_trigger_that_crosses_the_backfill_is_named,
+        so_is_one_that_crosses_that_of_a_killed_undo,
         those_that_would_have_overlapped_without_workers_are_not,
         a_waiting_trigger_is_not_taken_for_a_skipped_time,
         a_paused_schedule_does_not_move_without_its_waiting_times,

@@ -5,7 +5,7 @@ use proto::temporal::api::enums::v1::{ScheduleOverlapPolicy as Policy, TaskQueue
 use statemachine::time::{nanos_of_timestamp, MINUTE};
 
 use super::missed::BACKFILL;
-use super::{times, Refused, Schedule, Span};
+use super::{scheduler, times, Refused, Schedule, Span};
 use crate::server::{Failed, Server};
 use crate::{rfc3339, settings, time_of, uncertain};
 
@@ -101,8 +101,8 @@ async fn within_limit(
         let why = "with its overlap policy and limit, a backfill can take only a time that starts at once";
         ensure!(
             server.lets_schedules_skip,
-            "the schedule {id:?} cannot be resumed without skipping {skipped}, because {why}. With {CONSENT}, later times get \
-             their actions"
+            "the schedule {id:?} cannot be resumed without skipping {skipped}, because {why}. If a single time waits for a \
+             running workflow, let that end first. With {CONSENT}, later times get the actions"
         );
         if !is_counted {
             eprintln!("the schedule {id:?} skips {skipped}, because {why}");
@@ -126,6 +126,33 @@ async fn name_overlaps(server: &Server, id: &str, schedule: &Schedule, first: i6
         rfc3339(first)
     );
     uncertain::name(server, finding).await
+}
+
+/// Names the times of some backfilled spans if a user has triggered or backfilled the schedule `since` the command has looked at it.
+/// A patch has no conflict token, so that shows only afterwards.
+pub async fn name_crossed(
+    server: &Server,
+    id: &str,
+    schedule: &Schedule,
+    spans: &[Span],
+    since: i64,
+) -> anyhow::Result<()> {
+    if schedule.waiting_times_max() == usize::MAX {
+        return Ok(());
+    }
+    for &(after, until) in spans {
+        let Some(&first) = times(server, id, after, until).await?.first() else { continue };
+        if !scheduler::was_given_actions(server, id, since).await? {
+            break;
+        }
+        let finding = format!(
+            "a user has triggered or backfilled the schedule {id:?} as its times from {} on were made up for, and its overlap \
+             policy may have skipped or stopped either: {BACKFILL}",
+            rfc3339(first)
+        );
+        return uncertain::name(server, finding).await;
+    }
+    Ok(())
 }
 
 async fn may_have_had_workers(server: &Server, schedule: &Schedule) -> Result<bool, Failed> {

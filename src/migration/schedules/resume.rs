@@ -19,7 +19,7 @@ use super::note::Steps;
 use super::requests::Requests;
 use super::{
     all_times, change, describe, jitter, missed, overlap, scheduler, taken_over, times, Pause, Schedule, Span, Timing,
-    STEPS_MAX,
+    LAG_MAX, STEPS_MAX,
 };
 use crate::server::{Failed, Server};
 use crate::{now, uncertain};
@@ -36,6 +36,12 @@ pub(super) async fn resume(server: &Server, id: &str) -> anyhow::Result<()> {
         Err(delayed) if delayed.is::<Delayed>() => return catch_up(server, id, found).await.and(Err(delayed)),
         Ok(true) => found = describe(server, id).await?.unwrap_or(found),
         other => drop(other?),
+    }
+    if let Some(after) = found.resumed_after {
+        // The command that has ended the pause may not have got to this.
+        let spans = scheduler::resumption(server, id, after).await?.map(|(_, spans)| spans).unwrap_or_default();
+        let since = spans.iter().map(|(after, _)| *after).min().unwrap_or(after);
+        overlap::name_crossed(server, id, &found, &spans, since).await?;
     }
     let had_note = found.has_note();
     let mut latest = change::restore(server, id, found).await?;
@@ -152,9 +158,9 @@ async fn make_up(
         spans.retain(|_| left > 0);
     }
     let refill = (schedule.pause.is_some() && schedule.jitter() > 0 && !server.is_everstep()).then_some(jitter::REFILL);
-    let spans = spans.into_iter().map(|(after, end)| (after, end.min(until.unwrap_or(end))));
-    let spans = refill.into_iter().chain(spans).map(|(after, end)| (after + MILLISECOND, end));
-    let backfills = spans.filter(|(start, end)| start <= end).map(|(start, end)| BackfillRequest {
+    let spans = Vec::from_iter(spans.into_iter().map(|(after, end)| (after, end.min(until.unwrap_or(end)))));
+    let backfills = refill.iter().chain(&spans).map(|&(after, end)| (after + MILLISECOND, end));
+    let backfills = backfills.filter(|(start, end)| start <= end).map(|(start, end)| BackfillRequest {
         start_time: Some(timestamp(start)),
         end_time: Some(timestamp(end)),
         overlap_policy: 0,
@@ -169,7 +175,9 @@ async fn make_up(
         let note = Steps { resumed_after, timing, ..Default::default() }.note(&state.notes);
         patch.unpause = if note.is_empty() { "Resumed by everstep".into() } else { note };
     }
-    change::patch(server, id, schedule, patch).await
+    let patched = change::patch(server, id, schedule, patch).await?;
+    overlap::name_crossed(server, id, schedule, &spans, schedule.read_at - LAG_MAX).await?;
+    Ok(patched)
 }
 
 /// Returns how many workflows a backfill of some spans may start with the actions that are `left`, if any, and where it must end.
