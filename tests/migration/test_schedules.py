@@ -579,6 +579,15 @@ async def undo_names_a_limit_that_was_lowered_for_nothing(case):
     assert "its limit was lowered" in await take_over(case, UNDO)
 
 
+async def but_not_one_whose_update_an_unpause_has_overtaken(case):
+    await case.pause(limit=1000)
+    async with case.stalled(UNDO, "UpdateSchedule") as (relay, undo):
+        await case.schedule.unpause()
+        relay.is_released.set()
+        errors = (await undo.communicate())[1]
+    assert b"skips the times from" in errors and b"its limit was lowered" not in errors
+
+
 async def interrupt_export(case, patch):
     await case.create()
     with Held(case.temporal, "PatchSchedule", "refusal", patch) as relay:
@@ -1110,6 +1119,7 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         so_does_one_that_may_not_write_the_namespaces_data,
         undo_names_those_times_after_later_ones_have_used_up_the_limit,
         undo_names_a_limit_that_was_lowered_for_nothing,
+        but_not_one_whose_update_an_unpause_has_overtaken,
         a_killed_command_takes_nothing_uncertain_with_it,
         nor_does_one_that_may_not_record_it,
         a_schedule_that_could_skip_times_is_not_paused,

@@ -27,7 +27,7 @@ pub struct Request {
     pub state: Option<ScheduleState>,
     /// That of an update, or of the schedule that an export has created.
     pub timing: Option<Timing>,
-    /// Whether it is a patch that Temporal has dropped for a later one.
+    /// Whether it is a patch that Temporal has dropped for a later one, or a migration's update whose conflict token was stale.
     pub is_dropped: bool,
     /// The requests of one workflow task have the same number.
     task: usize,
@@ -126,10 +126,7 @@ impl Requests {
             for event in &events {
                 // A task that has failed or timed out has handled nothing.
                 task += usize::from(event.event_type() == EventType::WorkflowTaskCompleted);
-                let Some(mut request) = Request::of(event, task) else { continue };
-                let mut of_task = self.0.iter().rev().take_while(|later| later.task == task);
-                request.is_dropped = !request.is_update && of_task.any(|later| !later.is_update);
-                self.0.push(request);
+                Request::of(event, task).into_iter().for_each(|request| self.add_earlier(request));
             }
             if events.last().is_some_and(|oldest| is_enough(self, time_of(oldest.event_time))) {
                 return Ok(Some(String::new()));
@@ -139,6 +136,20 @@ impl Requests {
             }
             read.next_page_token = page.next_page_token;
         }
+    }
+
+    /// A user's pause or unpause makes the migration's next update stale, and one of the same task, which handles patches first.
+    fn add_earlier(&mut self, mut request: Request) {
+        let is_own_update = |it: &Request| it.is_own() && it.is_update;
+        let is_toggle = |it: &Request| !it.is_own() && !it.is_update && !it.is_dropped && it.state.is_some();
+        let mut of_task = self.0.iter().rev().take_while(|later| later.task == request.task);
+        request.is_dropped = match request.is_update {
+            true => is_own_update(&request) && of_task.any(is_toggle),
+            false => of_task.any(|later| !later.is_update),
+        };
+        let next = self.0.iter_mut().rev().find(|later| later.state.is_some());
+        next.filter(|next| is_toggle(&request) && is_own_update(next)).into_iter().for_each(|it| it.is_dropped = true);
+        self.0.push(request);
     }
 
     /// Returns the latest request that is wanted, and those that have followed it.
