@@ -56,31 +56,9 @@ pub(super) async fn resume(server: &Server, id: &str) -> anyhow::Result<()> {
     let (mut updated, mut needs_update) = (None, is_chasm);
     for _ in 0..STEPS_MAX {
         let Some(schedule) = latest else { return Ok(()) };
-        // This command's own updates leave a count in the note. The CHASM scheduler takes every patch for an update.
+        // The CHASM scheduler takes every patch for an update.
         let earlier = updated.replace(schedule.info().update_time);
-        if earlier.is_some_and(|time| Some(time) != updated && !is_chasm)
-            && schedule.pause.is_none()
-            && schedule.counted_until.is_none()
-        {
-            uncertain::name(
-                server,
-                format!(
-                "a user has updated the schedule {id:?} as it was resumed, so its missed times may ignore that update"
-            ),
-            )
-            .await?;
-        }
-        if schedule.counted_until.is_some()
-            && Requests::read(server, id, 0).await?.is_some_and(|all| all.has_dropped_update())
-        {
-            uncertain::name(
-                server,
-                format!(
-                "{server} has dropped a user's update of the schedule {id:?} for this command's: repeat that update"
-            ),
-            )
-            .await?;
-        }
+        name_crossed_update(server, id, &schedule, earlier.is_some() && earlier != updated && !is_chasm).await?;
         latest = match (schedule.pause, schedule.resumed_after) {
             (None, None) => taken_over::name(server, id, &schedule, had_note).await?,
             (Some(_), _) if schedule.state().paused => {
@@ -101,6 +79,20 @@ pub(super) async fn resume(server: &Server, id: &str) -> anyhow::Result<()> {
         };
     }
     bail!("the schedule {id:?} keeps changing, and is not resumed: run the command again")
+}
+
+/// Names a user's update that has crossed the previous step. `has_updated` tells whether anybody has made one since that step.
+async fn name_crossed_update(server: &Server, id: &str, schedule: &Schedule, has_updated: bool) -> anyhow::Result<()> {
+    // This command's own updates leave a count in the note.
+    let is_counted = schedule.counted_until.is_some();
+    let finding = if !is_counted && has_updated && schedule.pause.is_none() {
+        format!("a user has updated the schedule {id:?} as it was resumed, so its missed times may ignore that update")
+    } else if is_counted && Requests::read(server, id, 0).await?.is_some_and(|all| all.has_dropped_update()) {
+        format!("{server} has dropped a user's update of the schedule {id:?} for this command's: repeat that update")
+    } else {
+        return Ok(());
+    };
+    uncertain::name(server, finding).await
 }
 
 /// Backfills what is due while the schedule stays paused, if its overlap policy could drop that together with the delayed time.
