@@ -198,7 +198,7 @@ fn check_format(storage: &Storage, uuid: &str, description: &Description) -> any
 }
 
 /// Must come before other reads, because `progress.json` is written after the objects that it refers to.
-async fn read_progress(storage: &Storage, uuid: &str) -> anyhow::Result<Vec<Progress>> {
+pub(super) async fn read_progress(storage: &Storage, uuid: &str) -> anyhow::Result<Vec<Progress>> {
     Ok(Progress::decode(&storage.read_plain(&format!("{uuid}/{PROGRESS}")).await?.unwrap_or_default()))
 }
 

@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 
+use super::catalog::read_progress;
 use super::checks::is_whole_segment;
 use super::copies::Copies;
 use super::log_copy::LogCopy;
@@ -57,10 +58,14 @@ impl Copies {
         Ok(())
     }
 
-    /// Returns whether `cluster.json`, the backup's oldest object, still exists. If it is gone, the storage may have
-    /// lost everything.
+    /// Returns whether the storage still has the backup's oldest and newest objects, `cluster.json` and `progress.json`. If not, it may
+    /// have lost everything, or have been replaced by an older copy.
     pub(super) async fn is_still_stored(&self) -> anyhow::Result<bool> {
-        Ok(self.storage.read_plain(&format!("{}/{CLUSTER}", self.source.uuid)).await?.is_some())
+        let written = Vec::from_iter(self.known().stored.shards.iter().map(|it| it.progress.unwrap_or_default().last));
+        let stored = read_progress(&self.storage, &self.source.uuid).await?;
+        let has = |(shard, last): (usize, u64)| stored.get(shard).map_or(0, |progress| progress.last) >= last;
+        Ok(written.into_iter().enumerate().all(has)
+            && self.storage.read_plain(&format!("{}/{CLUSTER}", self.source.uuid)).await?.is_some())
     }
 
     /// Verifies the newest snapshot's files, most of which the next snapshot will reuse, and deletes the damaged ones.

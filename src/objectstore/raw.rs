@@ -244,6 +244,7 @@ impl RawStorage {
 
     pub async fn write(&self, name: &str, data: Bytes) -> anyhow::Result<()> {
         let bytes = data.len() as u64;
+        self.require_folder().await?;
         self.call(name, self.store.put(&Path::from(name), data.into())).await?;
         self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
         Ok(())
@@ -260,6 +261,7 @@ impl RawStorage {
 
     /// Writes an object with the condition that it does not exist. Returns false if the storage says that it does.
     pub async fn create(&self, name: &str, data: Bytes) -> anyhow::Result<bool> {
+        self.require_folder().await?;
         let created = async {
             match self.store.put_opts(&Path::from(name), data.into(), PutMode::Create.into()).await {
                 Err(object_store::Error::AlreadyExists { .. }) => Ok(false),
@@ -280,6 +282,7 @@ impl RawStorage {
     pub(super) async fn upload<'s>(&'s self, name: &'s str, bytes: u64) -> anyhow::Result<RawUpload<'s>> {
         let mut parts = None;
         if bytes > PART_BYTES {
+            self.require_folder().await?;
             let upload = self.call(name, self.store.put_multipart(&Path::from(name))).await?;
             parts = Some(WriteMultipart::new_with_chunk_size(upload, PART_BYTES as usize));
         }
@@ -316,6 +319,14 @@ impl RawStorage {
             return Ok(());
         };
         Ok(blocking::in_place(|| fs_err::remove_dir_all(folder))?)
+    }
+
+    /// A write would create a missing folder, although that may only be unmounted, and would hide the written objects on its return.
+    async fn require_folder(&self) -> anyhow::Result<()> {
+        let Some(folder) = &self.folder else { return Ok(()) };
+        let exists = self.call("", async { Ok(tokio::fs::try_exists(folder).await) }).await?;
+        ensure!(!matches!(exists, Ok(false)), "the folder {} is gone: mount it, or create it anew", folder.display());
+        Ok(())
     }
 
     async fn call<T>(&self, name: &str, call: impl Future<Output = object_store::Result<T>>) -> anyhow::Result<T> {

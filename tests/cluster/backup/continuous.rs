@@ -132,6 +132,39 @@ async fn a_storage_that_was_emptied_is_filled_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_folder_that_is_gone_is_not_created_again() {
+    let (site, begun) = (site(|_| {}).await, now());
+    let aside = site.directory.path().join("unmounted");
+    fs_err::rename(site.storage(), &aside).expect("moved");
+    site.fill("meanwhile", 3).await;
+    until("the failure shows", || status(&site).error.contains("is gone")).await;
+    renameat_with(CWD, &aside, CWD, site.storage(), RenameFlags::NOREPLACE).expect("its place is free");
+    until_current(&site).await;
+    assert!(stored(&site).await.can_restore(begun) && stored(&site).await.gaps().is_empty());
+    site.node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_storage_that_comes_back_from_earlier_is_noticed_in_the_next_round() {
+    let site = site(|_| {}).await;
+    let (top, earlier) = (entries(&site.storage()).remove(0), site.directory.path().join("earlier"));
+    let blocker = site.directory.path().join("blocker");
+    fs_err::write(&blocker, []).expect("written");
+    let exchange = |other| renameat_with(CWD, &top, CWD, other, RenameFlags::EXCHANGE).expect("exchanged");
+    fs_err::create_dir(&earlier).expect("created");
+    exchange(&earlier);
+    site.fill("meanwhile", 3).await;
+    until_current(&site).await;
+    // A round that is under way at the return would notice nothing, so an outage comes first.
+    exchange(&blocker);
+    until("the failure shows", || !status(&site).error.is_empty()).await;
+    exchange(&earlier);
+    until_current(&site).await;
+    assert_status_is_true(&site).await;
+    site.node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_lost_log_segment_is_noticed_long_before_the_next_snapshot_is_due() {
     let site = site(|_| {}).await;
     for name in ["lost", "later"] {
