@@ -96,7 +96,7 @@ def test_the_waiting_times_of_an_old_source_start_at_the_target(tmp_path):
         assert third.scheduled_at - first.scheduled_at == timedelta(seconds=2)
         await commands.run("import verify")
         await source.get_schedule_handle("busy").trigger()
-        assert "lacks a trigger" in reasons(await commands.run("import verify", code=1))["busy"]
+        assert "may lack a trigger" in reasons(await commands.run("import verify", code=1))["busy"]
 
     from_an_old_source(tmp_path, move)
 

@@ -588,6 +588,30 @@ async def but_not_one_whose_update_an_unpause_has_overtaken(case):
     assert b"skips the times from" in errors and b"its limit was lowered" not in errors
 
 
+async def cross_the_backfill(case, toggle):
+    """A user ends the pause while the command's patch is under way, and times pass before and after that."""
+    await case.pause()
+    async with case.stalled(UNDO, "PatchSchedule", "request", FIRST_PATCH) as (relay, undo):
+        await asyncio.sleep(EVERY.seconds + 0.2)
+        await toggle(case.schedule)
+        await asyncio.sleep(EVERY.seconds + 0.2)
+        relay.is_released.set()
+        errors = (await undo.communicate())[1]
+    assert undo.returncode == 1 and errors.count(b"skips the times from") == 1, errors
+    await case.commands.run(*UNDO, ACKNOWLEDGE)
+
+
+async def an_unpause_that_crosses_the_backfill_repeats_no_time(case):
+    await cross_the_backfill(case, sdk.ScheduleHandle.unpause)
+    times = await case.times()
+    assert len(set(times)) == len(times)
+
+
+async def a_pause_that_crosses_the_backfill_hides_no_skipped_time(case):
+    await cross_the_backfill(case, sdk.ScheduleHandle.pause)
+    assert (await case.state()).paused
+
+
 async def interrupt_export(case, patch):
     await case.create()
     with Held(case.temporal, "PatchSchedule", "refusal", patch) as relay:
@@ -1154,6 +1178,8 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         a_users_pause_that_crosses_finish_moves_along,
         a_users_pause_that_crosses_a_killed_undo_is_repeated,
         a_backfill_that_a_users_pause_displaces_is_named,
+        an_unpause_that_crosses_the_backfill_repeats_no_time,
+        a_pause_that_crosses_the_backfill_hides_no_skipped_time,
         a_users_pause_outlasts_a_repeated_request,
         a_users_update_outlasts_the_count_of_missed_times,
     ]

@@ -5,17 +5,23 @@ use proto::temporal::api::schedule::v1::ScheduleInfo;
 use super::jitter::{self, Fate};
 use super::requests::Requests;
 use super::timing::{self, Update};
-use super::{before_delayed, buffer, overlap, overtaken_since, scheduler, times, Pause, Schedule, Span, LAG_MAX};
+use super::{
+    before_delayed, buffer, overlap, overtaken_since, scheduler, taken_over, times, Pause, Schedule, Span, LAG_MAX,
+};
 use crate::server::Server;
 use crate::{now, rfc3339, time_of, uncertain};
 
 pub const BACKFILL: &str = "backfill what has no workflow";
 const CHANGED: &str = "changed its spec, overlap policy or limit";
 
-/// Returns the times of the pause until now, or an empty span if a user's request makes them doubtful.
+/// Returns the times of the pause so far, or an empty span if a user's request makes them doubtful.
 pub async fn in_pause(server: &Server, id: &str, schedule: &Schedule, pause: Pause) -> anyhow::Result<Vec<Span>> {
     let (overtaken, all) = (overtaken_since(server, id, schedule).await?, schedule.info());
     let mut taken_until = pause.taken_until;
+    if schedule.jitter() > 0 {
+        // Only jitter makes a pause go on after a backfill.
+        taken_over::name_overtaken(server, id, schedule).await?;
+    }
     if all.buffer_size > 0 || schedule.hides_buffer(server) {
         let paused = scheduler::paused_at(server, id, pause.time).await?.unwrap_or(pause.time);
         taken_until = jitter::dealt_with(server, id, schedule, paused).await?;
@@ -31,7 +37,8 @@ pub async fn in_pause(server: &Server, id: &str, schedule: &Schedule, pause: Pau
     info.recent_actions.retain(|action| overtaken.is_none_or(|paused| time_of(action.schedule_time) <= paused));
     let are_pushed_out =
         overtaken.is_some() && info.recent_actions.is_empty() && all.action_count > all.recent_actions.len() as i64;
-    let (after, until) = (super::remains_after(server, id, schedule, info, taken_until).await?, now());
+    // A user may have ended the pause since the description.
+    let (after, until) = (super::remains_after(server, id, schedule, info, taken_until).await?, schedule.read_at);
     let mut is_backfilled = false;
     for (from, to) in scheduler::backfilled_by_users(server, id, pause.time).await? {
         let (from, to) = (after.max(from.saturating_sub(schedule.jitter())), to.min(until));
@@ -76,6 +83,9 @@ pub async fn since(
             ),
         )
         .await?;
+        return Ok(None);
+    }
+    if taken_over::name_overtaken(server, id, schedule).await? {
         return Ok(None);
     }
     let from = before_delayed(server, id, schedule, after).await?;

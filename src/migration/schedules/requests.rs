@@ -11,14 +11,17 @@ use proto::temporal::api::schedule::v1::{Schedule as Definition, SchedulePatch, 
 use proto::temporal::api::workflowservice::v1::GetWorkflowExecutionHistoryReverseRequest;
 use proto::temporal::server::api::adminservice::v1::{FullUpdateRequest, StartScheduleArgs};
 
-use super::{scheduler, Pause, Span, Timing, LAG_MAX};
+use super::note::Steps;
+use super::{scheduler, Span, Timing, LAG_MAX};
 use crate::server::{Failed, Server};
-use crate::time_of;
+use crate::{now, time_of};
 
 const PAGE: i32 = 250;
 
 pub struct Request {
     pub time: i64,
+    /// When the workflow task that has handled it began.
+    pub handled: Option<i64>,
     pub identity: String,
     /// Empty for an update.
     pub patch: SchedulePatch,
@@ -34,7 +37,7 @@ pub struct Request {
 }
 
 impl Request {
-    fn of(event: &HistoryEvent, task: usize) -> Option<Self> {
+    fn of(event: &HistoryEvent, task: usize, handled: Option<i64>) -> Option<Self> {
         let state_of = |schedule: Option<Definition>| Some(schedule.and_then(|it| it.state).unwrap_or_default());
         let time = time_of(event.event_time);
         if let Some(Attributes::WorkflowExecutionStartedEventAttributes(start)) = &event.attributes {
@@ -43,7 +46,9 @@ impl Request {
             let definition = created.filter(|_| start.identity == MIGRATION_CLIENT)?.schedule;
             let (timing, state) = (definition.as_ref().map(Timing::of), state_of(definition));
             let (identity, patch) = (start.identity.clone(), SchedulePatch::default());
-            return Some(Self { time, identity, patch, is_update: true, state, timing, is_dropped: false, task });
+            // No other request can displace the creation, so it has a task of its own.
+            let (is_update, task) = (true, task + 1);
+            return Some(Self { time, handled, identity, patch, is_update, state, timing, is_dropped: false, task });
         }
         let (_, signal, patch) = scheduler::request(event)?;
         let update = scheduler::decode::<FullUpdateRequest>(signal.input.as_ref());
@@ -57,11 +62,20 @@ impl Request {
             None if patch.pause.is_empty() => None,
             None => set(true, &patch.pause),
         };
-        Some(Self { time, identity, patch, is_update, state, timing, is_dropped: false, task })
+        Some(Self { time, handled, identity, patch, is_update, state, timing, is_dropped: false, task })
     }
 
     pub fn is_own(&self) -> bool {
         self.identity == MIGRATION_CLIENT
+    }
+
+    pub fn steps(&self) -> Steps {
+        self.state.as_ref().map(|state| Steps::parse(state).0).unwrap_or_default()
+    }
+
+    /// Returns whether it is the migration's, but pauses the schedule for a user or for a failure.
+    pub fn is_repeated_pause(&self) -> bool {
+        self.is_own() && !self.patch.pause.is_empty() && self.steps().pause.is_none()
     }
 }
 
@@ -117,6 +131,7 @@ impl Requests {
             ..Default::default()
         };
         let mut task = self.0.last().map_or(0, |request| request.task + 1);
+        let (mut handled, mut is_completed) = (None, false);
         loop {
             let page = match server.call(read.clone()).await {
                 Err(failed) if failed.is_missing() || failed.is_about_item() => return Ok(None),
@@ -124,9 +139,12 @@ impl Requests {
             };
             let events = page.history.unwrap_or_default().events;
             for event in &events {
-                // A task that has failed or timed out has handled nothing.
-                task += usize::from(event.event_type() == EventType::WorkflowTaskCompleted);
-                Request::of(event, task).into_iter().for_each(|request| self.add_earlier(request));
+                // A task that has failed or timed out has handled nothing. The start of a task directly precedes its completion.
+                if is_completed {
+                    (task, handled) = (task + 1, Some(time_of(event.event_time)));
+                }
+                is_completed = event.event_type() == EventType::WorkflowTaskCompleted;
+                Request::of(event, task, handled).into_iter().for_each(|request| self.add_earlier(request));
             }
             if events.last().is_some_and(|oldest| is_enough(self, time_of(oldest.event_time))) {
                 return Ok(Some(String::new()));
@@ -164,13 +182,24 @@ impl Requests {
 
     /// Returns the note of the pause that a user has asked for last, if a migration's request has followed it.
     pub fn overwritten_pause(&self) -> Option<&str> {
-        let mut states = self.0.iter().filter_map(|request| {
-            let state = request.state.as_ref()?;
-            // A user's update may pass a migration's pause on.
-            Some((request.is_own() || state.paused && Pause::parse(&state.notes).is_some(), state))
-        });
+        // A user's update may pass a migration's pause on.
+        let mut states =
+            self.0.iter().filter_map(|it| Some((it.is_own() || it.steps().pause.is_some(), it.state.as_ref()?)));
         states.next().filter(|(is_own, _)| *is_own)?;
         states.find(|(is_own, _)| !is_own).filter(|(_, state)| state.paused).map(|(_, state)| state.notes.as_str())
+    }
+
+    /// If a user has ended the pause just before the migration's latest backfill of it, returns the span after that backfill in which
+    /// the schedule may have skipped times.
+    pub fn overtaken(&self) -> Option<Span> {
+        let mut all = self.0.iter().filter(|it| !(it.is_own() && it.is_dropped));
+        let own = all.find(|it| it.is_own() && !it.is_repeated_pause()).filter(|it| !it.is_update)?;
+        let going_on = own.steps().pause.filter(|_| !own.patch.backfill_request.is_empty());
+        let after = own.steps().resumed_after.or(going_on.map(|pause| pause.taken_until))?;
+        let mut of_users = all.filter(|it| it.state.is_some()).take_while(|it| !it.is_own());
+        let last = of_users.find(|it| it.steps().pause.is_none())?;
+        let has_paused = last.state.as_ref().is_some_and(|state| state.paused);
+        Some((after, if has_paused { last.time } else { own.handled.unwrap_or_else(now) }))
     }
 
     /// Returns since when only the migration has set the schedule's state.

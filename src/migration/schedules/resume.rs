@@ -86,7 +86,10 @@ async fn name_crossed_update(server: &Server, id: &str, schedule: &Schedule, has
     // This command's own updates leave a count in the note.
     let is_counted = schedule.counted_until.is_some();
     let finding = if !is_counted && has_updated && schedule.pause.is_none() {
-        format!("a user has updated the schedule {id:?} as it was resumed, so its missed times may ignore that update")
+        format!(
+            "a user has changed the schedule {id:?} as it was resumed, so its missed times may ignore that change: if that was \
+             meant to pause it, see that it is paused"
+        )
     } else if is_counted && Requests::read(server, id, 0).await?.is_some_and(|all| all.has_dropped_update()) {
         format!("{server} has dropped a user's update of the schedule {id:?} for this command's: repeat that update")
     } else {

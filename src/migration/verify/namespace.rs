@@ -177,7 +177,9 @@ async fn compare_schedules(
             Some(_) if given_up.contains(&id) => report.problem(given_up::problem(&id)),
             Some(_) if matches!(phase, Phase::Finished(cut) if schedules::has_late_actions(source, &id, &original, cut).await?) =>
             {
-                report.problem(because("the target lacks a trigger or a backfill"));
+                report.problem(because(
+                    "the target may lack a trigger or a backfill: look for its workflows there before you repeat it",
+                ));
             }
             Some(copy) if original.state().paused && !copy.is_paused() => {
                 report.uncertain(because("a user has paused it at the source, or resumed it at the target"))
