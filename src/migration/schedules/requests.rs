@@ -79,6 +79,14 @@ impl Request {
     }
 }
 
+/// The workflow task that has handled the events which are being read.
+#[derive(Default)]
+struct Task {
+    number: usize,
+    began: Option<i64>,
+    is_start_next: bool,
+}
+
 /// Newest first.
 #[derive(Default)]
 pub struct Requests(Vec<Request>);
@@ -130,22 +138,14 @@ impl Requests {
             maximum_page_size: PAGE,
             ..Default::default()
         };
-        let mut task = self.0.last().map_or(0, |request| request.task + 1);
-        let (mut handled, mut is_completed) = (None, false);
+        let mut task = Task { number: self.0.last().map_or(0, |request| request.task + 1), ..Default::default() };
         loop {
             let page = match server.call(read.clone()).await {
                 Err(failed) if failed.is_missing() || failed.is_about_item() => return Ok(None),
                 page => page?,
             };
             let events = page.history.unwrap_or_default().events;
-            for event in &events {
-                // A task that has failed or timed out has handled nothing. The start of a task directly precedes its completion.
-                if is_completed {
-                    (task, handled) = (task + 1, Some(time_of(event.event_time)));
-                }
-                is_completed = event.event_type() == EventType::WorkflowTaskCompleted;
-                Request::of(event, task, handled).into_iter().for_each(|request| self.add_earlier(request));
-            }
+            events.iter().for_each(|event| self.add_event(event, &mut task));
             if events.last().is_some_and(|oldest| is_enough(self, time_of(oldest.event_time))) {
                 return Ok(Some(String::new()));
             }
@@ -154,6 +154,16 @@ impl Requests {
             }
             read.next_page_token = page.next_page_token;
         }
+    }
+
+    /// Takes the events of a run from the newest to the oldest.
+    fn add_event(&mut self, event: &HistoryEvent, task: &mut Task) {
+        // A task that has failed or timed out has handled nothing. The start of a task directly precedes its completion.
+        if task.is_start_next {
+            (task.number, task.began) = (task.number + 1, Some(time_of(event.event_time)));
+        }
+        task.is_start_next = event.event_type() == EventType::WorkflowTaskCompleted;
+        Request::of(event, task.number, task.began).into_iter().for_each(|request| self.add_earlier(request));
     }
 
     /// A user's pause or unpause makes the migration's next update stale, and one of the same task, which handles patches first.
@@ -240,5 +250,60 @@ impl Requests {
     /// Returns whether a user's patch has followed the migration's latest.
     pub fn has_later_patch(&self) -> bool {
         self.last_own_patch().is_some() && self.patches().next().is_some_and(|last| !last.is_own())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::temporal::api::common::v1::{Payload, Payloads};
+    use proto::temporal::api::history::v1::{
+        WorkflowExecutionSignaledEventAttributes as Signaled, WorkflowExecutionStartedEventAttributes as Started,
+    };
+    use statemachine::time::{timestamp, SECOND};
+
+    use super::*;
+
+    fn input<M: prost::Name>(message: &M) -> Payloads {
+        let metadata = [("messageType".into(), M::NAME.into()), ("encoding".into(), "binary/protobuf".into())].into();
+        Payloads { payloads: vec![Payload { metadata, data: message.encode_to_vec().into(), ..Default::default() }] }
+    }
+
+    fn event(attributes: Attributes) -> HistoryEvent {
+        HistoryEvent { attributes: Some(attributes), ..Default::default() }
+    }
+
+    fn of_type(kind: EventType) -> HistoryEvent {
+        HistoryEvent { event_type: kind.into(), ..Default::default() }
+    }
+
+    fn unpause() -> HistoryEvent {
+        let input = Some(input(&SchedulePatch { unpause: "go".into(), ..Default::default() }));
+        let signal = Signaled { signal_name: "patch".into(), input, ..Default::default() };
+        event(Attributes::WorkflowExecutionSignaledEventAttributes(signal))
+    }
+
+    /// Reads a history that has an event in each second.
+    fn read(events: Vec<HistoryEvent>) -> Vec<Request> {
+        let (mut all, mut task) = (Requests::default(), Task::default());
+        for (second, event) in events.into_iter().enumerate().rev() {
+            all.add_event(&HistoryEvent { event_time: Some(timestamp(second as i64 * SECOND)), ..event }, &mut task);
+        }
+        all.0
+    }
+
+    #[test]
+    fn an_unpause_before_the_first_task_does_not_displace_the_creation() {
+        let input = Some(input(&StartScheduleArgs::default()));
+        let start = Started { identity: MIGRATION_CLIENT.into(), input, ..Default::default() };
+        let all = read(vec![event(Attributes::WorkflowExecutionStartedEventAttributes(start.into())), unpause()]);
+        assert!(all[1].is_own() && !all[1].is_dropped);
+    }
+
+    #[test]
+    fn a_request_is_handled_by_the_next_task_that_completes() {
+        use EventType::{WorkflowTaskCompleted, WorkflowTaskStarted, WorkflowTaskTimedOut};
+        let tasks = [WorkflowTaskStarted, WorkflowTaskTimedOut, WorkflowTaskStarted, WorkflowTaskCompleted];
+        let all = read([unpause()].into_iter().chain(tasks.map(of_type)).chain([unpause()]).collect());
+        assert_eq!([all[0].handled, all[1].handled], [None, Some(3 * SECOND)]);
     }
 }
