@@ -63,6 +63,8 @@ pub(super) struct Known {
     pub(super) splits_copied: usize,
     /// True once the log of every shard has been found to continue the stored one.
     pub(super) is_compared: bool,
+    /// That of the storage's folder when the latest listing began.
+    pub(super) generation: u64,
     /// Log gaps that `take_gaps` has not returned yet.
     gaps: Vec<Gap>,
     /// The shards whose next entries no reachable replica has, and since when.
@@ -125,6 +127,7 @@ impl Copies {
                 awaited: BTreeMap::new(),
                 splits_copied: 0,
                 is_compared: false,
+                generation: 0,
                 unlisted: None,
             }),
             listing: tokio::sync::Mutex::default(),
@@ -181,7 +184,11 @@ impl Copies {
 
     /// Copies everything that was committed before the call. Returns the latest time that a shard has reached.
     pub(super) async fn copy_logs(&self, round: Round) -> anyhow::Result<i64> {
-        self.across_splits(|| self.copy_round(round)).await
+        let moment = self.across_splits(|| self.copy_round(round)).await?;
+        if self.is_folder_replaced().await? {
+            self.list_again().await?;
+        }
+        Ok(moment)
     }
 
     /// Repeats a copy that fails while the cluster splits a shard, because that removes the shard's replicas.

@@ -17,6 +17,7 @@ impl Copies {
     /// listing can take minutes.
     pub(super) async fn list_again(&self) -> anyhow::Result<()> {
         let _listing = self.listing.lock().await;
+        let generation = self.storage.raw().folder_generation().await?;
         self.storage.prepare_writes().await?;
         let (uuid, description) = (&self.source.uuid, self.source.description());
         self.known().unlisted = Some(Vec::new());
@@ -31,6 +32,7 @@ impl Copies {
         let stored = {
             let mut known = self.known();
             let before = std::mem::replace(&mut known.stored, listed);
+            known.generation = generation;
             // A round may have recorded a split during the listing.
             if before.splits.len() > known.stored.splits.len() {
                 (known.stored.splits, is_described) = (before.splits, false);
@@ -56,6 +58,12 @@ impl Copies {
             self.known().stored.records_gaps = true;
         }
         Ok(())
+    }
+
+    /// Returns whether objects may have gone to another folder than the one that was listed last.
+    pub(super) async fn is_folder_replaced(&self) -> anyhow::Result<bool> {
+        let generation = self.storage.raw().folder_generation().await?;
+        Ok(generation != self.known().generation)
     }
 
     /// Returns whether the storage still has the backup's oldest and newest objects, `cluster.json` and `progress.json`. If not, it may

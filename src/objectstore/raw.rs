@@ -3,7 +3,7 @@
 use std::fmt;
 use std::future::Future;
 use std::ops::Range;
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -20,6 +20,7 @@ use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
 use object_store::{ObjectStore, ObjectStoreExt, PutMode, RetryConfig, WriteMultipart};
+use parking_lot::Mutex;
 
 use super::http::Connector;
 
@@ -47,6 +48,8 @@ pub struct RawStorage {
     location: String,
     /// The local directory; `None` for a bucket.
     folder: Option<PathBuf>,
+    /// The folder's device and inode at the latest look, and how often they have changed.
+    identity: Mutex<((u64, u64), u64)>,
     read_bytes: AtomicU64,
     written_bytes: AtomicU64,
 }
@@ -118,8 +121,8 @@ impl RawStorage {
     }
 
     pub(super) fn new(store: Arc<dyn ObjectStore>, location: &str, folder: Option<PathBuf>) -> Self {
-        let (read_bytes, written_bytes) = Default::default();
-        Self { store, location: location.into(), folder, read_bytes, written_bytes }
+        let (identity, read_bytes, written_bytes) = Default::default();
+        Self { store, location: location.into(), folder, identity, read_bytes, written_bytes }
     }
 
     pub(super) fn simulate_buckets(bucket: Arc<dyn ObjectStore>) {
@@ -244,7 +247,7 @@ impl RawStorage {
 
     pub async fn write(&self, name: &str, data: Bytes) -> anyhow::Result<()> {
         let bytes = data.len() as u64;
-        self.require_folder().await?;
+        self.folder_generation().await?;
         self.call(name, self.store.put(&Path::from(name), data.into())).await?;
         self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
         Ok(())
@@ -261,7 +264,7 @@ impl RawStorage {
 
     /// Writes an object with the condition that it does not exist. Returns false if the storage says that it does.
     pub async fn create(&self, name: &str, data: Bytes) -> anyhow::Result<bool> {
-        self.require_folder().await?;
+        self.folder_generation().await?;
         let created = async {
             match self.store.put_opts(&Path::from(name), data.into(), PutMode::Create.into()).await {
                 Err(object_store::Error::AlreadyExists { .. }) => Ok(false),
@@ -282,7 +285,7 @@ impl RawStorage {
     pub(super) async fn upload<'s>(&'s self, name: &'s str, bytes: u64) -> anyhow::Result<RawUpload<'s>> {
         let mut parts = None;
         if bytes > PART_BYTES {
-            self.require_folder().await?;
+            self.folder_generation().await?;
             let upload = self.call(name, self.store.put_multipart(&Path::from(name))).await?;
             parts = Some(WriteMultipart::new_with_chunk_size(upload, PART_BYTES as usize));
         }
@@ -321,12 +324,19 @@ impl RawStorage {
         Ok(blocking::in_place(|| fs_err::remove_dir_all(folder))?)
     }
 
-    /// A write would create a missing folder, although that may only be unmounted, and would hide the written objects on its return.
-    async fn require_folder(&self) -> anyhow::Result<()> {
-        let Some(folder) = &self.folder else { return Ok(()) };
-        let exists = self.call("", async { Ok(tokio::fs::try_exists(folder).await) }).await?;
-        ensure!(!matches!(exists, Ok(false)), "the folder {} is gone: mount it, or create it anew", folder.display());
-        Ok(())
+    /// Returns a number that grows when another folder takes this one's place, as by a mount. Fails if the folder is gone, because a
+    /// write would create it, although it may only be unmounted.
+    pub async fn folder_generation(&self) -> anyhow::Result<u64> {
+        let Some(folder) = &self.folder else { return Ok(0) };
+        let found = match self.call("", async { Ok(tokio::fs::metadata(folder).await) }).await? {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+                bail!("the folder {} is gone: mount it, or create it anew", folder.display())
+            }
+            found => found.with_context(|| folder.display().to_string())?,
+        };
+        let (found, mut identity) = ((found.dev(), found.ino()), self.identity.lock());
+        *identity = (found, identity.1 + u64::from(identity.0 != found));
+        Ok(identity.1)
     }
 
     async fn call<T>(&self, name: &str, call: impl Future<Output = object_store::Result<T>>) -> anyhow::Result<T> {
@@ -465,7 +475,7 @@ mod tests {
             RawStorage::open_existing(&location).is_err() && RawStorage::check(&location).is_ok() && !folder.exists()
         );
         RawStorage::open(&location).expect("it is created");
-        let mode = std::os::unix::fs::MetadataExt::mode(&fs_err::metadata(&folder).expect("it exists"));
+        let mode = fs_err::metadata(&folder).expect("it exists").mode();
         assert_eq!(mode & 0o777, 0o700);
         for location in ["s3:/bucket/x", "S3:bucket", "s3://", "gs://bucket", ""] {
             assert!(RawStorage::check(location).is_err(), "{location}");

@@ -165,6 +165,23 @@ async fn a_storage_that_comes_back_from_earlier_is_noticed_in_the_next_round() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_folder_that_is_replaced_within_a_round_is_listed_again() {
+    let site = site(|_| {}).await;
+    let (storage, other) = (site.storage(), site.directory.path().join("other"));
+    let exchange = || renameat_with(CWD, &storage, CWD, &other, RenameFlags::EXCHANGE).expect("exchanged");
+    fs_err::create_dir(&other).expect("created");
+    exchange();
+    site.fill("meanwhile", 3).await;
+    while !files(&storage).iter().any(|file| file.to_string_lossy().contains("/log/")) {
+        tokio::task::yield_now().await;
+    }
+    exchange();
+    until_current(&site).await;
+    assert_status_is_true(&site).await;
+    site.node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_lost_log_segment_is_noticed_long_before_the_next_snapshot_is_due() {
     let site = site(|_| {}).await;
     for name in ["lost", "later"] {
