@@ -31,6 +31,7 @@ DELAYED = "abcdefghijklmnop"
 LAGGING = ["a", "b", "c", "d"]
 TRUST, ACKNOWLEDGE, LET_SKIP = "--trust-deadlines", "--acknowledge-uncertain", "--let-schedules-skip"
 CHANGED = "a user has changed its spec, overlap policy or limit"
+CROSSED = "has crossed this command's, which repeats it"
 FIRST_PATCH, LAST_PATCH = b"Being resumed", b"Resumed by everstep"
 
 
@@ -1035,7 +1036,8 @@ async def a_users_pause_that_crosses_finish_moves_along(case):
         await case.schedule.pause(note="stop")
         relay.is_released.set()
         errors = (await finish.communicate())[1]
-        assert finish.returncode == 0, errors
+        assert finish.returncode == 1 and CROSSED.encode() in errors, errors
+    await case.commands.run(*FINISH, ACKNOWLEDGE)
     target = await Client.connect(case.target.address, namespace=case.namespace)
     for state in (await case.state(), (await target.get_schedule_handle("job").describe()).schedule.state):
         assert (state.paused, state.note) == (True, "stop")
@@ -1045,8 +1047,19 @@ async def a_users_pause_that_crosses_a_killed_undo_is_repeated(case):
     await case.pause()
     async with case.killed(UNDO, "PatchSchedule", LAST_PATCH):
         await case.schedule.pause(note="stop")
-    await case.commands.run(*UNDO)
+    assert CROSSED in await case.commands.run(*UNDO, code=1)
+    await case.commands.run(*UNDO, ACKNOWLEDGE)
     assert await case.state() == sdk.ScheduleState("stop", paused=True)
+
+
+async def finish_stops_if_a_user_unpauses_after_the_last_pass(case):
+    await case.create()
+    async with case.stalled(FINISH, "ListWorkerDeployments") as (relay, finish):
+        assert (await case.state()).paused
+        await case.schedule.unpause()
+        relay.is_released.set()
+        errors = (await finish.communicate())[1]
+    assert finish.returncode == 1 and b"a user has changed the schedule" in errors, errors
 
 
 async def a_backfill_that_a_users_pause_displaces_is_named(case):
@@ -1180,6 +1193,7 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         a_backfill_that_a_users_pause_displaces_is_named,
         an_unpause_that_crosses_the_backfill_repeats_no_time,
         a_pause_that_crosses_the_backfill_hides_no_skipped_time,
+        finish_stops_if_a_user_unpauses_after_the_last_pass,
         a_users_pause_outlasts_a_repeated_request,
         a_users_update_outlasts_the_count_of_missed_times,
     ]

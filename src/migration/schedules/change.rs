@@ -3,7 +3,7 @@
 //! A patch has no conflict token, but Temporal ignores one whose request id it has seen. So the id stands for the state that the
 //! patch replaces, and of all commands that have read this state, only one changes it. A user's pause can still arrive just
 //! before a patch. The scheduler's history shows that, and the pause is then repeated, as is a trigger or a backfill that Temporal
-//! has dropped for the patch.
+//! has dropped for the patch. That can cross a user's next request in turn, so it is named as uncertain.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use super::requests::Requests;
 use super::{describe, failed_since, Schedule};
 use crate::condition::Condition;
 use crate::server::{Failed, Server};
-use crate::time_of;
+use crate::{time_of, uncertain};
 
 /// Temporal keeps only the last of the patches that reach a schedule at once.
 const ATTEMPTS_MAX: u32 = 5;
@@ -64,18 +64,19 @@ async fn repeat_lost(
     mut read: Schedule,
     requests: &Requests,
 ) -> anyhow::Result<Option<Schedule>> {
-    if let Some(dropped) = requests.dropped_patch() {
-        let actions = SchedulePatch { pause: String::new(), unpause: String::new(), ..dropped.patch.clone() };
-        if actions != SchedulePatch::default() {
-            request(server, id, actions, &dropped.identity, &dropped.time.to_string()).await?;
-            read = describe(server, id).await?.unwrap_or(read);
-        }
+    if let Some((dropped, lost)) = requests.lost_patch() {
+        name_repetition(server, id).await?;
+        request(server, id, lost, &dropped.repeated_identity(), &dropped.time.to_string()).await?;
+        read = describe(server, id).await?.unwrap_or(read);
     }
     if read.is_paused_by_user() {
         return Ok(Some(read));
     }
     let mut note =
         requests.overwritten_pause().map(|note| if note.is_empty() { "Paused by a user" } else { note }.into());
+    if note.is_some() {
+        name_repetition(server, id).await?;
+    }
     // A failure may have paused the schedule between two patches that unpause it.
     if let Some(since) = requests.own_since().filter(|_| note.is_none() && read.follows_failures() && !read.is_paused())
     {
@@ -83,6 +84,14 @@ async fn repeat_lost(
     }
     let Some(pause) = note else { return Ok(Some(read)) };
     send(server, id, &read, SchedulePatch { pause, ..Default::default() }).await
+}
+
+async fn name_repetition(server: &Server, id: &str) -> anyhow::Result<()> {
+    let finding = format!(
+        "a user's request to the schedule {id:?} has crossed this command's, which repeats it and may cross a further one: see that \
+         the schedule is paused or not as its users want, and has their triggers and backfills"
+    );
+    uncertain::name(server, finding).await
 }
 
 /// Leaves a request without effect in the scheduler's history, which tells later commands that they have nothing to do.

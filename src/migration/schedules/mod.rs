@@ -59,6 +59,8 @@ const PAGE: i32 = 1000;
 /// The times after the first, until the second.
 type Span = (i64, i64);
 
+pub type ScheduleVersion = (bool, Option<i128>, i64, i64);
+
 /// A schedule as it was before a migration paused it.
 pub struct Schedule {
     pub described: DescribeScheduleResponse,
@@ -140,6 +142,11 @@ impl Schedule {
         let token = sequence_number(&self.described.conflict_token)?;
         let remaining = if self.stored.limited_actions { self.stored.remaining_actions } else { 0 };
         Some(i128::from(token) + i128::from(remaining))
+    }
+
+    /// Returns a value that differs once somebody has paused, unpaused, updated or replaced a paused schedule.
+    pub fn version(&self) -> ScheduleVersion {
+        (self.stored.paused, self.revision(), time_of(self.info().create_time), time_of(self.info().update_time))
     }
 
     /// Returns whether nobody has paused, unpaused or updated the schedule.

@@ -10,6 +10,7 @@ use proto::temporal::api::history::v1::HistoryEvent;
 use proto::temporal::api::schedule::v1::{Schedule as Definition, SchedulePatch, ScheduleState};
 use proto::temporal::api::workflowservice::v1::GetWorkflowExecutionHistoryReverseRequest;
 use proto::temporal::server::api::adminservice::v1::{FullUpdateRequest, StartScheduleArgs};
+use statemachine::text::truncate;
 
 use super::note::Steps;
 use super::{scheduler, Span, Timing, LAG_MAX};
@@ -17,6 +18,8 @@ use crate::server::{Failed, Server};
 use crate::{now, time_of};
 
 const PAGE: i32 = 250;
+/// Leaves room below the 255 bytes that Temporal often allows.
+const IDENTITY_BYTES_MAX: usize = 200;
 
 pub struct Request {
     pub time: i64,
@@ -67,6 +70,11 @@ impl Request {
 
     pub fn is_own(&self) -> bool {
         self.identity == MIGRATION_CLIENT
+    }
+
+    /// Returns the identity with which a migration repeats it.
+    pub fn repeated_identity(&self) -> String {
+        format!("{} (repeated by everstep)", truncate(&self.identity, IDENTITY_BYTES_MAX))
     }
 
     pub fn steps(&self) -> Steps {
@@ -218,9 +226,17 @@ impl Requests {
         states.take_while(|request| request.is_own()).last().map(|request| request.time)
     }
 
-    /// Returns the user's patch that Temporal has dropped for the migration's latest.
-    pub fn dropped_patch(&self) -> Option<&Request> {
-        self.dropped(false)
+    /// Returns the user's patch that Temporal has dropped for the migration's latest, and what of it has yet to be repeated. Its pause is
+    /// an [overwritten one](Self::overwritten_pause).
+    pub fn lost_patch(&self) -> Option<(&Request, SchedulePatch)> {
+        let dropped = self.dropped(false)?;
+        let mut lost = SchedulePatch { pause: String::new(), ..dropped.patch.clone() };
+        if self.last_own_patch()?.state.is_some() {
+            lost.unpause.clear();
+        }
+        let is_repeated =
+            self.patches().take_while(|it| !it.is_own()).any(|it| it.identity == dropped.repeated_identity());
+        (lost != SchedulePatch::default() && !is_repeated).then_some((dropped, lost))
     }
 
     pub fn has_dropped_update(&self) -> bool {

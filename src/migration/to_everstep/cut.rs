@@ -34,7 +34,7 @@ use crate::server::Server;
 use crate::settings::{self, Names};
 use crate::turn::Turn;
 use crate::workers::{Queues, Watch};
-use crate::{durable, endpoints, fence, late, now, owner, reopen, runs, Concessions, Migration};
+use crate::{durable, endpoints, fence, late, now, owner, reopen, runs, uncertain, Concessions, Migration};
 
 /// How long the source is left alone before the last pass, so that the pass finds the clients that still use it.
 const QUIET_TIME: Duration = Duration::from_secs(5);
@@ -219,7 +219,7 @@ async fn prepare(
         }
         watch.require_no_overlap(&found.queues.activities)?;
     }
-    let Found { mut names, queues, refused_closed, .. } = found;
+    let Found { mut names, queues, refused_closed, schedules, .. } = found;
     settings::copy_search_attributes(migration, &names, report).await?;
     namespace::copy_deployments(copier, &mut names, report).await?;
     crate::schedules::report_unlisted(source, &names.schedules, report).await?;
@@ -240,6 +240,8 @@ async fn prepare(
         record(migration, report, marks).await?;
         if let Some(watch) = &watch {
             watch.require_limits().await?;
+            schedules.require_unchanged(source).await?;
+            uncertain::require_no_new(source).await?;
             watch.note_closed(report);
         }
         let may_take_over = owner::may_take_over(migration, epoch).await?;
@@ -281,7 +283,8 @@ async fn last_pass(copier: &Arc<Copier>, report: &mut Report) -> anyhow::Result<
     let (source, target) = (&migration.source, &migration.target);
     settings::copy_search_attributes(migration, &Names::default(), report).await?;
     let mut found = Found::default();
-    let scheduled = namespace::copy_schedules(copier, &mut found.names, report).await?;
+    found.schedules = namespace::copy_schedules(copier, &mut found.names, report).await?;
+    let scheduled = std::mem::take(&mut found.schedules.started);
     let open = source.open_runs_query().await?;
     let progress = Progress::new("read", source.count_runs(open).await?);
     let mut pass = Pass { copier, report, progress, counted: HashSet::new(), found };
@@ -336,6 +339,7 @@ struct Found {
     names: Names,
     queues: Queues,
     references: References,
+    schedules: namespace::Schedules,
 }
 
 struct Pass<'p> {

@@ -245,7 +245,7 @@ async fn copy_the_rest(copier: &Arc<Copier>, found: &mut Copied, report: &mut Re
     if copier.epoch.is_some() {
         settings::copy_search_attributes(migration, &found.names, report).await?;
     }
-    for run in namespace::copy_schedules(copier, &mut found.names, report).await? {
+    for run in namespace::copy_schedules(copier, &mut found.names, report).await?.started {
         found.references.add(&run);
     }
     let reported = report.problem_count - found.refused_closed;

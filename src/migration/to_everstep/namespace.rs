@@ -4,7 +4,8 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
 
-use futures::StreamExt;
+use anyhow::ensure;
+use futures::{StreamExt, TryStreamExt};
 use proto::everstep::migration::v1::{PutSchedule, RemoveSchedule};
 use proto::everstep::migration_service::v1::import_request::Item;
 use proto::everstep::migration_service::v1::{GetMigrationRequest, ImportedDeployment};
@@ -13,8 +14,8 @@ use statemachine::Rule;
 
 use super::run::Copier;
 use crate::report::{Problem, Report};
-use crate::schedules::{self, Schedule};
-use crate::server::Failed;
+use crate::schedules::{self, Schedule, ScheduleVersion};
+use crate::server::{Failed, Server};
 use crate::settings::{self, refusal, Names};
 use crate::{late, runs};
 
@@ -22,12 +23,33 @@ const ON_CHASM: &str =
     "it runs on Temporal's CHASM scheduler, where a migration's pause could skip or repeat times: pause it \
     yourself and let its workflows end, then unpause and backfill it at the target";
 
-/// Copies the schedules, and returns the workflows that they have started lately. For the cut, pauses them first.
-pub async fn copy_schedules(
-    copier: &Copier,
-    names: &mut Names,
-    report: &mut Report,
-) -> anyhow::Result<Vec<WorkflowExecution>> {
+#[derive(Default)]
+pub struct Schedules {
+    /// The workflows that they have started lately.
+    pub started: Vec<WorkflowExecution>,
+    /// By id; `None` for a refused schedule.
+    versions: BTreeMap<String, Option<ScheduleVersion>>,
+}
+
+impl Schedules {
+    /// Fails if a user has created, changed or deleted a schedule since it was read. Temporal lets them, and may be running it again.
+    pub async fn require_unchanged(&self, source: &Server) -> anyhow::Result<()> {
+        let ids = BTreeSet::from_iter(schedules::ids(source).await?.into_iter().chain(self.versions.keys().cloned()));
+        let moved = futures::stream::iter(ids).filter(|id| ready(self.versions.get(id) != Some(&None)));
+        let check = |id: String| async move {
+            let version = schedules::describe(source, &id).await?.map(|schedule| schedule.version());
+            ensure!(
+                version == self.versions.get(&id).copied().flatten(),
+                "a user has changed the schedule {id:?} at {source} during the pause: run `finish` again"
+            );
+            Ok(())
+        };
+        moved.map(check).buffer_unordered(runs::CONCURRENCY).try_collect().await
+    }
+}
+
+/// Copies the schedules. For the cut, pauses them first.
+pub async fn copy_schedules(copier: &Copier, names: &mut Names, report: &mut Report) -> anyhow::Result<Schedules> {
     let mut ids = schedules::ids(&copier.migration.source).await?;
     if copier.epoch.is_some() {
         ids.extend(schedules::ids(&copier.migration.target).await?);
@@ -45,14 +67,14 @@ async fn copy_each(
     ids: &[String],
     names: &mut Names,
     report: &mut Report,
-) -> anyhow::Result<Vec<WorkflowExecution>> {
+) -> anyhow::Result<Schedules> {
     let attributes =
         &settings::search_attributes(&copier.migration.source).await?.unwrap_or_else(|| names.attributes.clone());
     let (has_failed, mut first_error) = (&Cell::new(false), None);
     // The schedules in progress are completed after an error, so that no request to pause one stays unanswered.
     let copied = futures::stream::iter(ids).take_while(|_| ready(!has_failed.get()));
     let copied = copied.map(|id| async move { (id, copy_schedule(copier, id, attributes).await) });
-    let (mut copied, mut started) = (copied.buffer_unordered(runs::CONCURRENCY), Vec::new());
+    let (mut copied, mut all) = (copied.buffer_unordered(runs::CONCURRENCY), Schedules::default());
     report.counts.insert("schedules", 0);
     while let Some((id, copied)) = copied.next().await {
         match copied {
@@ -83,18 +105,22 @@ async fn copy_each(
                 }
                 lost_actions.into_iter().for_each(|problem| report.problem(problem));
                 let info = schedule.info();
-                started.extend(info.recent_actions.into_iter().filter_map(|action| action.start_workflow_result));
-                started.extend(info.running_workflows);
+                all.versions.insert(id.clone(), Some(schedule.version()));
+                all.started.extend(info.recent_actions.into_iter().filter_map(|action| action.start_workflow_result));
+                all.started.extend(info.running_workflows);
             }
             Ok(Ok(None)) => {}
-            Ok(Err(reason)) => report.problem(Problem::new("schedule", id, reason)),
+            Ok(Err(reason)) => {
+                all.versions.insert(id.clone(), None);
+                report.problem(Problem::new("schedule", id, reason));
+            }
             Err(error) => {
                 has_failed.set(true);
                 first_error.get_or_insert(error);
             }
         }
     }
-    first_error.map_or(Ok(started), Err)
+    first_error.map_or(Ok(all), Err)
 }
 
 struct Sent {
