@@ -1075,7 +1075,7 @@ async def a_backfill_that_a_users_pause_displaces_is_named(case):
         return (await case.times())[-1] > until - 2 * EVERY
 
     await eventually(has_the_others)
-    assert (await case.state()).paused and undo.returncode == int(bool(named))
+    assert (await case.state()).paused and undo.returncode == int(bool(named) or CROSSED in errors)
 
 
 async def a_users_pause_outlasts_a_repeated_request(case):
