@@ -8,8 +8,10 @@
 //! | encrypted data, but no key object | refused | refused, unless a writer still knows the data key |
 //!
 //! Readers trust an earlier check, because each object's header names its data key. Writers check again every few seconds,
-//! so that they do not fill a storage that has lost its key object, or has got another one.
+//! so that they do not fill a storage that has lost its key object, or has got another one. They do so at once
+//! if another folder is mounted in its place.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{bail, Context};
@@ -60,13 +62,21 @@ pub(super) struct Guard {
     pub(super) is_data: fn(&str) -> bool,
     /// The result of the last check that has succeeded, and its time. The time is `None` if a later check has failed.
     known: Mutex<Option<(State, Option<Instant>)>>,
+    /// The generation of the folder when that check began.
+    generation: AtomicU64,
     /// Locked while the key object is created.
     creating: tokio::sync::Mutex<()>,
 }
 
 impl Guard {
     pub(super) fn new(keys: Keys, is_data: fn(&str) -> bool) -> Self {
-        Self { keys, is_data, known: Mutex::default(), creating: tokio::sync::Mutex::default() }
+        Self {
+            keys,
+            is_data,
+            known: Mutex::default(),
+            generation: AtomicU64::default(),
+            creating: tokio::sync::Mutex::default(),
+        }
     }
 
     pub(super) async fn for_reading(&self, raw: &RawStorage) -> anyhow::Result<State> {
@@ -80,9 +90,10 @@ impl Guard {
 
     /// With `may_create`, the result is never `Empty` if there are keys.
     pub(super) async fn for_changing(&self, raw: &RawStorage, may_create: bool) -> anyhow::Result<State> {
+        let is_same = raw.folder_generation().await? == self.generation.load(Ordering::Acquire);
         let known = self.known.lock().clone();
         match known {
-            Some((state @ (State::Plain | State::Encrypted(_)), time)) if is_recent(time) => Ok(state),
+            Some((state @ (State::Plain | State::Encrypted(_)), time)) if is_same && is_recent(time) => Ok(state),
             _ => self.check(raw, may_create).await,
         }
     }
@@ -90,6 +101,8 @@ impl Guard {
     /// Looks at the storage, whatever is known of it.
     pub(super) async fn check(&self, raw: &RawStorage, may_create: bool) -> anyhow::Result<State> {
         let (begun, before) = (Instant::now(), self.known.lock().clone().map(|(state, _)| state));
+        // A folder that is gone reads as an empty one.
+        let generation = raw.folder_generation().await.unwrap_or_default();
         let found = Box::pin(self.look(raw, before, may_create)).await;
         let mut known = self.known.lock();
         match (&found, &mut *known) {
@@ -98,6 +111,7 @@ impl Guard {
             (Ok(state), known) => *known = Some((state.clone(), Some(begun))),
             (Err(_), None) => {}
         }
+        self.generation.store(generation, Ordering::Release);
         found
     }
 

@@ -274,6 +274,10 @@ impl RawStorage {
         self.call(name, created).await
     }
 
+    pub(super) fn is_folder(&self) -> bool {
+        self.folder.is_some()
+    }
+
     pub(super) fn absolute_location(&self) -> anyhow::Result<String> {
         match &self.folder {
             Some(folder) => Ok(std::path::absolute(folder)?.display().to_string()),

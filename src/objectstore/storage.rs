@@ -226,13 +226,17 @@ impl Storage {
 
     #[boxed]
     pub async fn write(&self, name: &str, data: Bytes) -> anyhow::Result<()> {
-        self.raw.write(name, self.encrypt(name, data).await?).await
+        let key = self.key_for_writing().await?;
+        self.raw.write(name, encrypt(key.as_ref(), name, data)?).await?;
+        self.confirm_key(name, key).await
     }
 
     /// Writes an object with the condition that it does not exist. Returns false if the storage says that it does.
     #[boxed]
     pub async fn create(&self, name: &str, data: Bytes) -> anyhow::Result<bool> {
-        self.raw.create(name, self.encrypt(name, data).await?).await
+        let key = self.key_for_writing().await?;
+        let is_created = self.raw.create(name, encrypt(key.as_ref(), name, data)?).await?;
+        self.confirm_key(name, key).await.map(|()| is_created)
     }
 
     /// Writes an object without encrypting it. Anybody who can reach the storage can read it, or change it unnoticed.
@@ -245,8 +249,8 @@ impl Storage {
     /// Starts uploading an object of a known size. The object becomes visible only when the upload is finished.
     pub async fn upload<'s>(&'s self, name: &'s str, bytes: u64) -> anyhow::Result<Upload<'s>> {
         let key = self.key_for_writing().await?;
-        let encryptor = key.map(|key| Encryptor::new(&key, Path::from(name).as_ref(), bytes)).transpose()?;
-        Ok(Upload { raw: self.raw.upload(name, bytes).await?, encryptor })
+        let encryptor = key.as_ref().map(|key| Encryptor::new(key, Path::from(name).as_ref(), bytes)).transpose()?;
+        Ok(Upload { storage: self, name, key, raw: self.raw.upload(name, bytes).await?, encryptor })
     }
 
     #[boxed]
@@ -262,9 +266,17 @@ impl Storage {
         Ok(key)
     }
 
-    async fn encrypt(&self, name: &str, data: Bytes) -> anyhow::Result<Bytes> {
-        let Some(key) = self.key_for_writing().await? else { return Ok(data) };
-        compute(data.len(), || cipher::encrypt(&key, Path::from(name).as_ref(), &data))
+    /// Takes back an object that has gone to a folder with another data key, which was mounted during the write.
+    async fn confirm_key(&self, name: &str, used: Option<Key>) -> anyhow::Result<()> {
+        let Some(used) = used.filter(|_| self.raw.is_folder()) else { return Ok(()) };
+        if self.key_for_writing().await?.is_some_and(|key| key.id() == used.id()) {
+            return Ok(());
+        }
+        let start = self.raw.read_piece(name, 0..HEADER_BYTES).await?;
+        if start.and_then(|start| Header::decode(&start.data)).is_some_and(|header| header.key == used.id()) {
+            self.raw.delete(name).await?;
+        }
+        bail!("another folder has taken the place of {} during a write", self.raw)
     }
 
     /// Returns the cipher for an object that begins with `start`, or `None` if the object is rightly plain.
@@ -312,6 +324,11 @@ impl Storage {
     }
 }
 
+fn encrypt(key: Option<&Key>, name: &str, data: Bytes) -> anyhow::Result<Bytes> {
+    let Some(key) = key else { return Ok(data) };
+    compute(data.len(), || cipher::encrypt(key, Path::from(name).as_ref(), &data))
+}
+
 fn compute<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
     match bytes <= INLINE_BYTES_MAX {
         true => work(),
@@ -321,6 +338,9 @@ fn compute<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
 
 /// An object that is being written.
 pub struct Upload<'s> {
+    storage: &'s Storage,
+    name: &'s str,
+    key: Option<Key>,
     raw: RawUpload<'s>,
     encryptor: Option<Encryptor>,
 }
@@ -343,7 +363,8 @@ impl Upload<'_> {
             self.abort().await;
             bail!("an object is smaller than announced");
         }
-        self.raw.finish().await
+        self.raw.finish().await?;
+        self.storage.confirm_key(self.name, self.key).await
     }
 
     pub async fn abort(self) {

@@ -216,6 +216,24 @@ async fn a_damaged_lost_or_foreign_key_object_is_named_and_not_replaced() {
     assert!(bucket.opens_with(1).await);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_folder_that_is_mounted_meanwhile_gets_no_object_with_another_data_key() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = |name: &str| directory.path().join(name);
+    let open = |name| Storage::open(&path(name).to_string_lossy()).unwrap().with_keys([key(1)].into_iter().collect());
+    let (writer, mounted) = (open("storage"), open("mounted"));
+    writer.write("a", TEXT).await.unwrap();
+    mounted.write("a", TEXT).await.unwrap();
+    let mut upload = writer.upload("b", TEXT.len() as u64).await.unwrap();
+    upload.write(TEXT).await.unwrap();
+    fs_err::rename(path("storage"), path("hidden")).unwrap();
+    fs_err::rename(path("mounted"), path("storage")).unwrap();
+    writer.write("c", TEXT).await.unwrap();
+    assert!(upload.finish().await.is_err());
+    assert_eq!(open("storage").read("b").await.unwrap(), None);
+    assert_eq!(open("storage").read("c").await.unwrap(), Some(TEXT));
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_writer_notices_what_has_happened_to_the_key_object() {
     let bucket = Bucket::new();
