@@ -1052,6 +1052,24 @@ async def a_users_pause_that_crosses_a_killed_undo_is_repeated(case):
     assert await case.state() == sdk.ScheduleState("stop", paused=True)
 
 
+async def an_update_that_crosses_a_killed_undo_is_named(case):
+    await case.pause()
+    async with case.killed(UNDO, "PatchSchedule", FIRST_PATCH):
+        await edit(case, lambda it: it.action, workflow="New")
+    assert "as it was resumed" in await case.commands.run(*UNDO, code=1)
+
+
+async def a_schedule_that_is_created_anew_as_paused_stays_so(case):
+    await case.pause()
+    async with case.killed(UNDO, "PatchSchedule", FIRST_PATCH):
+        anew = (await case.schedule.describe()).schedule
+        anew.state = sdk.ScheduleState("stop", paused=True)
+        await case.schedule.delete()
+        await case.client.create_schedule("job", anew)
+    assert CROSSED in await case.commands.run(*UNDO, code=1)
+    assert await case.state() == anew.state
+
+
 async def finish_stops_if_a_user_unpauses_after_the_last_pass(case):
     await case.create()
     async with case.stalled(FINISH, "ListWorkerDeployments") as (relay, finish):
@@ -1194,6 +1212,8 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         an_unpause_that_crosses_the_backfill_repeats_no_time,
         a_pause_that_crosses_the_backfill_hides_no_skipped_time,
         finish_stops_if_a_user_unpauses_after_the_last_pass,
+        an_update_that_crosses_a_killed_undo_is_named,
+        a_schedule_that_is_created_anew_as_paused_stays_so,
         a_users_pause_outlasts_a_repeated_request,
         a_users_update_outlasts_the_count_of_missed_times,
     ]

@@ -34,10 +34,13 @@ pub async fn patch(
     patch: SchedulePatch,
 ) -> anyhow::Result<Option<Schedule>> {
     let Some(changed) = send(server, id, read, patch).await? else { return Ok(None) };
-    ensure!(
-        changed.info().create_time == read.info().create_time,
-        "the schedule {id:?} was created anew just before this command's request: pause it again if it was meant to be paused"
-    );
+    if changed.info().create_time != read.info().create_time {
+        let finding = format!(
+            "the schedule {id:?} was created anew just before this command's request, and may take times of the earlier one: pause \
+             it again if it was meant to be paused"
+        );
+        uncertain::name(server, finding).await?;
+    }
     let since = if changed.follows_failures() { 0 } else { read.read_at };
     let Some(requests) = Requests::read(server, id, since).await? else {
         ensure!(

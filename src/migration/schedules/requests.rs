@@ -44,9 +44,9 @@ impl Request {
         let state_of = |schedule: Option<Definition>| Some(schedule.and_then(|it| it.state).unwrap_or_default());
         let time = time_of(event.event_time);
         if let Some(Attributes::WorkflowExecutionStartedEventAttributes(start)) = &event.attributes {
-            // An export creates its schedules as paused by the migration.
+            // An export creates its schedules as paused by the migration, and a user may create one anew as paused.
             let created = scheduler::decode::<StartScheduleArgs>(start.input.as_ref());
-            let definition = created.filter(|_| start.identity == MIGRATION_CLIENT)?.schedule;
+            let definition = created.filter(|_| start.continued_execution_run_id.is_empty())?.schedule;
             let (timing, state) = (definition.as_ref().map(Timing::of), state_of(definition));
             let (identity, patch) = (start.identity.clone(), SchedulePatch::default());
             // No other request can displace the creation, so it has a task of its own.
@@ -248,6 +248,10 @@ impl Requests {
         let mut earlier = of_kind.skip_while(|request| !request.is_own());
         let task = earlier.next()?.task;
         earlier.next().filter(|request| request.task == task && !request.is_own())
+    }
+
+    pub fn has_users_update(&self, since: i64) -> bool {
+        self.0.iter().any(|it| it.is_update && !it.is_own() && it.time > since)
     }
 
     pub fn has_backfilled(&self, (after, until): Span) -> bool {
