@@ -65,6 +65,8 @@ pub(super) struct Known {
     pub(super) is_compared: bool,
     /// That of the storage's folder when the latest listing began.
     pub(super) generation: u64,
+    /// Likewise for the latest look that has found no object with another data key.
+    pub(super) generation_with_own_keys: u64,
     /// Log gaps that `take_gaps` has not returned yet.
     gaps: Vec<Gap>,
     /// The shards whose next entries no reachable replica has, and since when.
@@ -128,6 +130,7 @@ impl Copies {
                 splits_copied: 0,
                 is_compared: false,
                 generation: 0,
+                generation_with_own_keys: 0,
                 unlisted: None,
             }),
             listing: tokio::sync::Mutex::default(),
@@ -188,6 +191,7 @@ impl Copies {
         if self.is_folder_replaced().await? {
             self.list_again().await?;
         }
+        self.require_own_data_keys().await?;
         Ok(moment)
     }
 

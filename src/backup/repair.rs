@@ -4,6 +4,7 @@
 //! counting the object as restorable.
 
 use bytes::Bytes;
+use everstep_objectstore::Damaged;
 
 use super::catalog::read_progress;
 use super::checks::is_whole_segment;
@@ -64,6 +65,27 @@ impl Copies {
     pub(super) async fn is_folder_replaced(&self) -> anyhow::Result<bool> {
         let generation = self.storage.raw().folder_generation().await?;
         Ok(generation != self.known().generation)
+    }
+
+    /// Fails if the latest moment needs an object with another data key. A write can leave one in a folder that is mounted only
+    /// briefly, so this looks once at each folder that appears.
+    pub(super) async fn require_own_data_keys(&self) -> anyhow::Result<()> {
+        let generation = self.known().generation;
+        if self.storage.keys().is_empty() || generation == self.known().generation_with_own_keys {
+            return Ok(());
+        }
+        let shards = self.known().stored.shards.len();
+        for shard in 0..shards {
+            // The next snapshot may reuse any file.
+            let mut paths = Vec::from_iter(self.known().stored.shards[shard].files.keys().cloned());
+            paths.extend(self.newest_log(shard).iter().map(|segment| segment.path()));
+            for path in paths {
+                let name = format!("{}/{path}", self.folder(shard));
+                Damaged::count_as_missing(self.storage.read_range(&name, 0..1).await)?;
+            }
+        }
+        self.known().generation_with_own_keys = generation;
+        Ok(())
     }
 
     /// Returns whether the storage still has the backup's oldest and newest objects, `cluster.json` and `progress.json`. If not, it may

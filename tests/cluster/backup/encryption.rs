@@ -92,3 +92,26 @@ async fn an_encrypted_backup_hides_its_data_and_serves_restores_and_a_standby_ac
     expect(&standby, &format!("backup verify --cluster {uuid} {with_new}"), false, &named);
     futures::future::join_all([restored, standby].map(Node::shutdown)).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_file_with_another_data_key_fails_the_backup_until_it_is_deleted() {
+    let directory = testkit::tempdir();
+    let [storage, other, key] = ["backup", "other", "key"].map(|name| directory.path().join(name));
+    fs_err::write(&key, "0123456789abcdef".repeat(4)).expect("written");
+    let mut config = site(directory.path(), "primary");
+    (config.data_shards, config.backup.key_files) = (1, vec![key.clone()]);
+    let node = Node::start(config.clone()).await.expect("it starts");
+    until_copied(&node).await;
+    expect(&node, &format!("backup create --storage {} --key-file {}", other.display(), key.display()), true, "");
+    let folder = format!("{}/1/files", node.router().directory.uuid().expect("it has started"));
+    node.shutdown().await;
+
+    let foreign = storage.join(&folder).join("00");
+    fs_err::copy(entries(&other.join(&folder)).remove(0), &foreign).expect("copied");
+    let node = Node::start(config).await.expect("it starts");
+    let error = || node.server().node_status().backup.unwrap_or_default().error;
+    restarts::until("the failure shows", async || error().contains("was encrypted with the data key")).await;
+    fs_err::remove_file(foreign).expect("removed");
+    restarts::until("the backup works again", async || error().is_empty()).await;
+    node.shutdown().await;
+}
