@@ -146,7 +146,7 @@ class Commands:
         process = await self.start(step, *flags)
         output, errors = await asyncio.wait_for(process.communicate(), 2 * PATIENCE)
         print(f"$ {step} {flags}\n{errors.decode()}{output.decode()}")
-        assert process.returncode == code
+        assert process.returncode == code, f"{step} has ended with {process.returncode}: {errors[-600:]} {output[:600]}"
         return json.loads(output) if output else errors.decode()
 
     async def kill(self, step, *flags, after):

@@ -6,6 +6,7 @@ import contextlib
 import itertools
 import re
 import time
+import traceback
 from datetime import UTC, datetime, timedelta
 
 import grpc
@@ -1244,7 +1245,11 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
     async def run(case, source, places):
         """Temporal's development server cannot keep up with the schedules of all cases."""
         async with places:
-            await case(Case(source, target, temporal, case.__name__, everstep))
+            try:
+                await case(Case(source, target, temporal, case.__name__, everstep))
+            except Exception as error:
+                traceback.print_exception(error)
+                failures.append(f"{case.__name__}: {error!r}")
             with contextlib.suppress(RPCError):
                 client = await Client.connect(temporal.address, namespace=case.__name__)
                 await client.get_schedule_handle("job").delete()
@@ -1263,7 +1268,9 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         Everstep(tmp_path / "source", *namespaces(on_everstep)) as everstep,
         Everstep(tmp_path / "target") as target,
     ):
+        failures = []
         asyncio.run(run_at_once())
+        assert not failures, "; ".join(failures)
 
 
 def test_temporals_chasm_scheduler_is_not_relied_on(tmp_path):
