@@ -111,6 +111,10 @@ struct Servers<R: Remote> {
     /// Let a schedule with a limit skip the times of a pause on Temporal that cannot start at once. Later times get their actions.
     #[arg(long)]
     let_schedules_skip: bool,
+    /// Let `finish` and `undo` set the limits of task queues on Temporal: to close or reopen the queues of pending activities, or
+    /// to export limits. Nobody else may set one meanwhile, because Temporal could lose it unnoticed.
+    #[arg(long)]
+    replace_queue_limits: bool,
 }
 
 impl<R: Remote> Servers<R> {
@@ -119,6 +123,7 @@ impl<R: Remote> Servers<R> {
         server.trusts_deadlines = self.trust_deadlines && !is_own;
         server.acknowledges_uncertain = self.acknowledge_uncertain;
         server.lets_schedules_skip = self.let_schedules_skip;
+        server.replaces_queue_limits = self.replace_queue_limits;
         Ok(server)
     }
 
@@ -175,8 +180,9 @@ enum Step<R: Remote> {
         /// goes on, its activities run on both sides.
         #[arg(long)]
         workers_stop_together: bool,
-        /// Finish an import although the task queues of pending activities cannot be closed, as before Temporal 1.31, or an
-        /// attempt that needs heartbeats is running. A worker that is only too busy to poll then runs them on Temporal too.
+        /// Finish an import although the task queues of pending activities stay open, as before Temporal 1.31 or without
+        /// --replace-queue-limits, or an attempt that needs heartbeats is running. A worker that is only too busy to poll then
+        /// runs them on Temporal too.
         #[arg(long)]
         busy_workers_stopped: bool,
         /// Finish an import although activities time out during the wait for Temporal's workers.

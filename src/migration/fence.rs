@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use anyhow::{ensure, Context};
+use anyhow::{anyhow, ensure, Context};
 use everstep_base::client::MIGRATION_CLIENT;
 use futures::{StreamExt, TryStreamExt};
 use proto::temporal::api::enums::v1::TaskQueueType;
@@ -29,16 +29,15 @@ const REASON_BYTES_MAX: usize = 1000;
 /// How long a queue's partitions may take to learn of a limit.
 const SPREADING_TIME: Duration = Duration::from_secs(1);
 
-/// Temporal can neither compare and set a limit, nor show one that was replaced.
-pub const UNCHECKED: &str = "not checked: whether a user has set a limit of such a task queue while the request to close or \
-     reopen it was under way, which has replaced that limit. If you have changed one during the migration, read it back";
-
 /// Fails if it is known beforehand that these queues cannot be closed.
 pub fn require_possible(source: &Server, queues: &BTreeSet<String>) -> anyhow::Result<()> {
+    if queues.is_empty() {
+        return Ok(());
+    }
     let (major, minor) = Version::ZERO_RATE_LIMIT;
-    ensure!(queues.is_empty() || !source.version.is_before((major, minor)), "that needs Temporal {major}.{minor}");
+    ensure!(!source.version.is_before((major, minor)), "that needs Temporal {major}.{minor}");
     ensure!(queues.len() <= QUEUES_MAX, "there are more than {QUEUES_MAX}");
-    Ok(())
+    Ok(settings::require_consent(source)?)
 }
 
 /// Returns once the queues give out no more activities.
@@ -61,6 +60,8 @@ pub async fn reopen(source: &Server) -> anyhow::Result<()> {
         return Ok(());
     }
     let queues = named_in(source, &records)?;
+    settings::require_consent(source)
+        .map_err(|why| anyhow!("the task queues of pending activities stay closed at {source}: {why}"))?;
     let reopen = |queue| async move {
         let present = limit(source, queue).await?;
         match earlier(&present) {
@@ -68,7 +69,7 @@ pub async fn reopen(source: &Server) -> anyhow::Result<()> {
             None => Ok(()),
         }
     };
-    eprintln!("reopening the task queues of pending activities; {UNCHECKED}");
+    eprintln!("reopening the task queues of pending activities");
     for_each(source, &queues, reopen).await?;
     Ok(Records::clear(source, records.into_keys().collect()).await?)
 }

@@ -10,7 +10,7 @@ use proto::temporal::api::common::v1::SearchAttributes;
 use proto::temporal::api::deployment::v1::worker_deployment_version_info::VersionTaskQueueInfo;
 use proto::temporal::api::enums::v1::{IndexedValueType, TaskQueueType};
 use proto::temporal::api::operatorservice::v1 as operator;
-use proto::temporal::api::taskqueue::v1::TaskQueue;
+use proto::temporal::api::taskqueue::v1::{RateLimit, TaskQueue, TaskQueueConfig};
 use proto::temporal::api::workflowservice::v1 as api;
 use proto::temporal::api::workflowservice::v1::update_task_queue_config_request::ConcurrencyLimitUpdate;
 use statemachine::visibility::attributes;
@@ -154,6 +154,31 @@ async fn find_queues(migration: &Migration, met: &mut Names) -> Result<bool, Fai
     Ok(are_all)
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the command has to set limits of task queues there, and would replace one that somebody sets at that moment: make sure that \
+     nobody does, and pass --replace-queue-limits"
+)]
+pub struct NoConsent;
+
+/// Fails unless the command may set limits of task queues. Temporal can neither compare and set one, nor show one that was replaced.
+pub fn require_consent(server: &Server) -> Result<(), NoConsent> {
+    (server.is_everstep() || server.replaces_queue_limits).then_some(()).ok_or(NoConsent)
+}
+
+/// Returns why the limits of an Everstep source's task queues may not be exported.
+pub async fn obstacle_to_export(Migration { source, target, .. }: &Migration) -> Result<Option<String>, Failed> {
+    let Err(why) = require_consent(target) else { return Ok(None) };
+    for name in source.configured_queues().await? {
+        for kind in [TaskQueueType::Workflow, TaskQueueType::Activity] {
+            if limits(source, &name, kind).await? != Limits::default() {
+                return Ok(Some(format!("the limits of the task queue {name:?} cannot move to {target}: {why}")));
+            }
+        }
+    }
+    Ok(None)
+}
+
 /// Gives the target's task queues the limits and fairness weights of the source's.
 pub async fn copy_queue_settings(migration: &Migration, mut met: Names, report: &mut Report) -> anyhow::Result<()> {
     if !find_queues(migration, &mut met).await? {
@@ -177,6 +202,8 @@ async fn copy_queue(migration: &Migration, name: &str, kind: TaskQueueType) -> R
     let (config, present) = (source.config.unwrap_or_default(), target.config.unwrap_or_default());
     if config == Default::default() && present == config {
         return Ok(None);
+    } else if let Err(why) = require_consent(&migration.target) {
+        return Ok((Limits::of(config) != Limits::of(present)).then(|| why.to_string()));
     }
     let request = api::UpdateTaskQueueConfigRequest {
         namespace: migration.target.namespace.clone(),
@@ -226,12 +253,19 @@ pub async fn queues_with_other_limits(
     compared.buffered(super::runs::CONCURRENCY).try_filter_map(|name| std::future::ready(Ok(name))).try_collect().await
 }
 
-/// Returns a queue's rate limits and fairness weights.
-async fn limits(server: &Server, name: &str, kind: TaskQueueType) -> Result<impl PartialEq, Failed> {
-    let config = describe_queue(server, name, kind).await?.config.unwrap_or_default();
-    let rates =
-        [config.queue_rate_limit, config.fairness_keys_rate_limit_default].map(|it| fence::unfenced(it?).rate_limit);
-    Ok((rates, config.fairness_weight_overrides))
+/// A queue's rate limits and fairness weights.
+#[derive(Default, PartialEq)]
+struct Limits([Option<RateLimit>; 2], BTreeMap<String, f32>);
+
+impl Limits {
+    fn of(config: TaskQueueConfig) -> Self {
+        let rates = [config.queue_rate_limit, config.fairness_keys_rate_limit_default];
+        Self(rates.map(|it| fence::unfenced(it?).rate_limit), config.fairness_weight_overrides)
+    }
+}
+
+async fn limits(server: &Server, name: &str, kind: TaskQueueType) -> Result<Limits, Failed> {
+    Ok(Limits::of(describe_queue(server, name, kind).await?.config.unwrap_or_default()))
 }
 
 /// Returns the wanted limit, or else an empty one that unsets the present limit.

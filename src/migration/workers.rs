@@ -194,7 +194,6 @@ impl<'s> Watch<'s> {
             report.note(format!(
                 "the task queues of pending activities, such as {first:?}, now have a rate limit of 0 at {server}"
             ));
-            report.note(fence::UNCHECKED);
         }
     }
 
@@ -203,8 +202,8 @@ impl<'s> Watch<'s> {
         ensure!(
             self.concessions.busy_workers_stopped,
             "the task queues of pending activities, such as {:?}, cannot be closed at {}: {why:#}. A worker that is busy \
-             or limits its rate looks stopped, and would run them there too: make sure that all workers have stopped, and \
-             pass --busy-workers-stopped",
+             or limits its rate looks stopped, and would run them there too. To leave the queues open, make sure that all \
+             workers have stopped, and pass --busy-workers-stopped",
             open.first().map_or("", String::as_str),
             self.server
         );

@@ -19,6 +19,7 @@ from processes import await_log, free_port, stop
 ROOT = pathlib.Path(__file__).parents[2]
 EVERSTEP = os.environ["EVERSTEP"]
 PATIENCE = 180
+REPLACE_LIMITS = "--replace-queue-limits"
 COMMANDS = [
     line
     for block in re.findall(r"```sh\n(.*?)```", (ROOT / "docs/migration.md").read_text(), re.DOTALL)
@@ -130,7 +131,8 @@ class Everstep(Server):
 class Commands:
     """Runs the manual's commands for an Everstep cluster and another server."""
 
-    def __init__(self, own, other, namespace, *flags):
+    def __init__(self, own, other, namespace, *flags, without=None):
+        self.without = without
         self.replacements = {"temporal.example.com:7233": other.address, "orders": namespace}
         self.own, self.other = own, other
         self.flags = ["--address", own.address, "--output", "json", *flags]
@@ -138,6 +140,7 @@ class Commands:
     async def start(self, step, *flags):
         line = next(line for line in COMMANDS if line.startswith(f"everstep {step} "))
         words = [self.replacements.get(word, word) for word in shlex.split(line, comments=True)[1:]]
+        words = [word for word in words if word != self.without]
         pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "stdin": subprocess.DEVNULL}
         return await asyncio.create_subprocess_exec(EVERSTEP, *words, *self.flags, *map(str, flags), **pipes)
 

@@ -9,7 +9,7 @@ import pytest
 from by_hand import COMPLETE, event_types, poll_activity, run_task, schedule_activity, take, take_activity
 from held import Held, Kept
 from older import Older
-from servers import PATIENCE, Commands, Everstep, Temporal, copy_again, eventually, namespaces
+from servers import PATIENCE, REPLACE_LIMITS, Commands, Everstep, Temporal, copy_again, eventually, namespaces
 from temporalio import client as sdk
 from temporalio.api.workflowservice import v1 as api
 from temporalio.client import Client
@@ -90,6 +90,19 @@ async def a_closed_queue_keeps_its_own_limit(source, commands):
     target = await Client.connect(commands.own.address, namespace=source.namespace)
     assert await rate_limit(source) == await rate_limit(target) == (2.5, "the bank")
     assert (await take_activity(source, "orders")).attempt == 1
+
+
+async def no_limit_is_replaced_without_consent(source, commands):
+    careful = Commands(commands.own, commands.other, source.namespace, without=REPLACE_LIMITS)
+    await let_activity_wait(source)
+    assert REPLACE_LIMITS in " ".join((await careful.run("import check"))["notes"])
+    assert REPLACE_LIMITS in await careful.run("import finish", code=1)
+    assert await rate_limit(source) is None
+    await commands.run("import finish")
+    assert REPLACE_LIMITS in await careful.run("import undo", "--force", "--yes", code=1)
+    assert (await rate_limit(source))[0] == 0
+    await commands.run("import undo", "--force", "--yes")
+    assert await rate_limit(source) is None
 
 
 async def finish_stops_if_a_user_reopens_a_queue(source, commands):
@@ -395,6 +408,7 @@ async def an_update_during_the_pause_loses_no_time(source, commands):
 def test_an_import_neither_doubles_nor_loses_activities_or_times(tmp_path):
     cases = [
         a_closed_queue_keeps_its_own_limit,
+        no_limit_is_replaced_without_consent,
         finish_stops_if_a_user_reopens_a_queue,
         no_undo_goes_on_while_a_request_may_close_a_queue,
         an_internal_error_is_no_answer,

@@ -4,7 +4,7 @@ import asyncio
 import json
 
 from by_hand import run_task
-from servers import Commands, Everstep, Temporal, eventually
+from servers import REPLACE_LIMITS, Commands, Everstep, Temporal, eventually
 from temporalio.api.command.v1 import Command
 from temporalio.api.common.v1 import Payload
 from temporalio.client import Client
@@ -79,6 +79,9 @@ async def move_out(temporal, cluster):
     cluster.concurrency("set -n leaving -t q --workflow-type Open --per-key 1")
     assert "Temporal has no such limit" in " ".join((await commands.run("export check"))["notes"])
     assert "--overlap-schedules" in await commands.run("export finish", "--acknowledge-uncertain", code=1)
+    careful = Commands(cluster, temporal, "leaving", without=REPLACE_LIMITS)
+    assert REPLACE_LIMITS in " ".join((await careful.run("export check"))["notes"])
+    assert REPLACE_LIMITS in await careful.run("export finish", "--overlap-schedules", code=1)
     await commands.run("export finish", "--overlap-schedules")
     assert limit(temporal, "leaving", "idle")["requestsPerSecond"] == 7
     assert (await commands.run("export verify", "--allow-uncertain"))["problem_count"] == 1, "the endpoint's handlers"

@@ -69,6 +69,8 @@ pub struct Server {
     pub acknowledges_uncertain: bool,
     /// The operator accepts that a schedule with a limit skips times of a pause on Temporal.
     pub lets_schedules_skip: bool,
+    /// The operator vouches that nobody sets a limit of a task queue on Temporal while the command replaces it.
+    pub replaces_queue_limits: bool,
     pub(crate) findings: Arc<tokio::sync::Mutex<Findings>>,
     /// This command has found that an earlier one has not ended.
     was_interrupted: Arc<AtomicBool>,
@@ -121,6 +123,7 @@ impl Server {
             trusts_deadlines: false,
             acknowledges_uncertain: false,
             lets_schedules_skip: false,
+            replaces_queue_limits: false,
             findings: Arc::default(),
             was_interrupted: Arc::default(),
             unrecorded_since: Arc::default(),

@@ -4,7 +4,7 @@ use statemachine::time::SECOND;
 
 use super::{Copied, FINISH_RATE};
 use crate::version::Version;
-use crate::{now, runs, workers, Report, Server};
+use crate::{now, runs, settings, workers, Report, Server};
 
 /// The part of the pause that does not depend on the number of runs: the last workflow tasks time out.
 const PAUSE_SECONDS_MIN: i64 = 12;
@@ -30,6 +30,8 @@ pub(super) async fn report(source: &Server, found: &Copied, report: &mut Report)
     }
     if found.queues.has_activities() && source.version.is_before(Version::ZERO_RATE_LIMIT) {
         report.note("with pending activities, `finish` needs --busy-workers-stopped, because it cannot close the task queues of this version, and a busy worker looks stopped");
+    } else if settings::require_consent(source).is_err() && !source.version.is_before(Version::ZERO_RATE_LIMIT) {
+        report.note("if activities are pending then, `finish` needs --replace-queue-limits to close their task queues, or else --busy-workers-stopped");
     }
     if let Some(activity) = &found.queues.activities.may_overlap {
         report.note(format!("`finish` stops for a running attempt that needs heartbeats, such as that of {activity}; see --busy-workers-stopped"));

@@ -5,7 +5,7 @@ use std::future::ready;
 use std::pin::pin;
 use std::sync::Arc;
 
-use anyhow::{bail, ensure, Context};
+use anyhow::{anyhow, bail, ensure, Context};
 use everstep_base::client::MIGRATION_CLIENT;
 use futures::{StreamExt, TryStreamExt};
 use proto::temporal::api::common::v1::WorkflowExecution;
@@ -164,6 +164,7 @@ async fn prepare(
         return Ok(None);
     }
     // A refusal here spares the source its seal. Workflows and activities can still start until then.
+    settings::obstacle_to_export(migration).await?.map_or(Ok(()), |obstacle| Err(anyhow!(obstacle)))?;
     refuse_overlap(overlapping, concessions)?;
     refuse_restart(running_activity.as_deref(), concessions)?;
     crate::dropped::report(migration, &Default::default(), &Default::default(), report).await?;

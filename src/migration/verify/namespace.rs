@@ -29,11 +29,7 @@ pub async fn check_owner(migration: &Migration, phase: Phase, report: &mut Repor
     if matches!(phase, Phase::Finished(_) | Phase::Cut(_)) && !owner::may_take_over(migration, own).await? {
         report.problem(of_namespace("the source was reopened or restored, or has another target: both may be serving"));
     } else if is_finished {
-        let closed = fence::recorded(source).await?;
-        if let Some(first) = closed.first() {
-            report.note(format!("`finish` has closed task queues, such as {first:?}; {}", fence::UNCHECKED));
-        }
-        for queue in fence::lifted(source, &closed).await? {
+        for queue in fence::lifted(source, &fence::recorded(source).await?).await? {
             let reason = "it has no rate limit of 0 at the source, which can run moved activities";
             report.problem(Problem::new("task queue", &queue, reason));
         }
