@@ -33,6 +33,7 @@ LAGGING = ["a", "b", "c", "d"]
 TRUST, ACKNOWLEDGE, LET_SKIP = "--trust-deadlines", "--acknowledge-uncertain", "--let-schedules-skip"
 CHANGED = "a user has changed its spec, overlap policy or limit"
 CROSSED = "has crossed this command's, which repeats it"
+OUTDATED = "has written an outdated note"
 FIRST_PATCH, LAST_PATCH = b"Being resumed", b"Resumed by everstep"
 
 
@@ -1005,14 +1006,34 @@ async def a_pause_that_an_update_has_kept_is_named(case):
     await case.commands.run(*UNDO, ACKNOWLEDGE)
 
 
-async def a_stale_update_is_named_and_repeats_no_time(case):
-    await case.pause()
+async def write_the_note_back_after(case, step):
     stale = (await case.schedule.describe()).schedule
-    await case.commands.run(*UNDO)
+    await case.commands.run(*step)
     await case.schedule.update(lambda _: sdk.ScheduleUpdate(stale))
-    assert "written the migration's note back" in await case.commands.run(*UNDO, "--force", code=1)
-    times = await case.times()
-    assert len(set(times)) == len(times)
+    assert (await case.state()).paused
+
+
+async def a_stale_update_is_named_and_repeats_no_time(case, is_unpaused=False):
+    await case.pause()
+    await write_the_note_back_after(case, UNDO)
+    if is_unpaused:
+        await case.schedule.unpause()
+    for _ in range(2):
+        assert OUTDATED in await case.commands.run(*UNDO, "--force", code=1)
+    await case.commands.run(*UNDO, "--force", ACKNOWLEDGE)
+    times, state = await case.times(), await case.state()
+    assert len(set(times)) == len(times) and state.paused != is_unpaused and "migration" not in state.note
+
+
+async def so_is_one_whose_pause_a_user_has_ended(case):
+    await a_stale_update_is_named_and_repeats_no_time(case, is_unpaused=True)
+
+
+async def verify_names_one_after_an_export(case):
+    await interrupt_export(case, FIRST_PATCH)
+    await write_the_note_back_after(case, ["export finish"])
+    await case.schedule.unpause()
+    assert OUTDATED in str(await case.commands.run("export verify", code=1))
 
 
 async def a_backfill_in_progress_is_refused(case):
@@ -1206,6 +1227,7 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         so_is_one_between_the_requests_of_undo,
         a_new_limit_during_the_pause_stops_finish,
         a_stale_update_is_named_and_repeats_no_time,
+        so_is_one_whose_pause_a_user_has_ended,
         a_backfill_in_progress_is_refused,
         a_users_pause_that_crosses_finish_moves_along,
         a_users_pause_that_crosses_a_killed_undo_is_repeated,
@@ -1238,6 +1260,7 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         an_export_displaces_no_workflow_of_a_client_that_is_early,
         nor_one_that_has_started_before_finish,
         a_new_action_during_the_pause_of_an_export_skips_no_time,
+        verify_names_one_after_an_export,
         a_waiting_trigger_is_not_taken_for_a_skipped_time,
         a_backfill_in_progress_is_refused,
     ]

@@ -121,8 +121,7 @@ async fn request(server: &Server, id: &str, patch: SchedulePatch, identity: &str
 async fn send(server: &Server, id: &str, read: &Schedule, patch: SchedulePatch) -> anyhow::Result<Option<Schedule>> {
     let guarded = while_unchanged(server, id, read);
     // A migration's note is unique, but a schedule returns to its own. An update of its limit can bring a revision back.
-    let has_own_note = !read.has_note();
-    let revision = has_own_note.then(|| (read.revision(), time_of(read.info().update_time)));
+    let revision = (!read.has_note()).then(|| (read.revision(), time_of(read.info().update_time)));
     for attempt in 0..ATTEMPTS_MAX {
         let key = format!("{attempt} {revision:?} {}", read.stored.notes);
         match request(&guarded, id, patch.clone(), MIGRATION_CLIENT, &key).await {
@@ -136,11 +135,7 @@ async fn send(server: &Server, id: &str, read: &Schedule, patch: SchedulePatch) 
                 changed => return Ok(changed),
             };
             if requests.last_own_patch().is_some_and(|sent| sent.time <= time_of(now.info().update_time)) {
-                ensure!(
-                    has_own_note,
-                    "an update has written the migration's note back to the schedule {id:?} after it was resumed: unpause the \
-                     schedule, backfill what it has missed since that update, and run the command again"
-                );
+                // An update has brought the state back.
                 return Ok(Some(now));
             }
             if requests.has_later_patch() {

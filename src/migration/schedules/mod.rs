@@ -6,6 +6,7 @@ pub mod given_up;
 mod jitter;
 mod missed;
 mod note;
+pub mod outdated_note;
 mod overlap;
 mod pause;
 mod remaining;
@@ -90,6 +91,11 @@ impl Schedule {
     /// Returns whether the schedule's note says that a migration has yet to resume it.
     fn has_note(&self) -> bool {
         self.pause.is_some() || self.is_resuming()
+    }
+
+    fn steps(&self) -> Steps {
+        let Self { pause, resumed_after, counted_until, noted_timing: timing, .. } = *self;
+        Steps { pause, resumed_after, counted_until, timing }
     }
 
     fn timing(&self) -> Timing {

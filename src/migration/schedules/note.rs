@@ -40,6 +40,11 @@ impl Steps {
         (Self { pause, resumed_after, counted_until, timing }, own)
     }
 
+    /// Returns the time after which the migration has yet to make up for the schedule's times.
+    pub fn after(self) -> Option<i64> {
+        self.pause.map(|pause| pause.taken_until).or(self.resumed_after)
+    }
+
     pub fn note(self, own: &str) -> String {
         let note = self.timing.map_or_else(|| own.into(), |timing| format!("{SPEC}{timing}{NOTE_SEPARATOR}{own}"));
         let note = wrap(RESUMED, self.resumed_after, wrap(COUNTED, self.counted_until, note));

@@ -72,6 +72,11 @@ impl Request {
         self.identity == MIGRATION_CLIENT
     }
 
+    /// Returns whether it is a patch of the migration that Temporal has not dropped.
+    pub fn is_own_patch(&self) -> bool {
+        self.is_own() && !self.is_update && !self.is_dropped
+    }
+
     /// Returns the identity with which a migration repeats it.
     pub fn repeated_identity(&self) -> String {
         format!("{} (repeated by everstep)", truncate(&self.identity, IDENTITY_BYTES_MAX))
@@ -218,6 +223,15 @@ impl Requests {
         let last = of_users.find(|it| it.steps().pause.is_none())?;
         let has_paused = last.state.as_ref().is_some_and(|state| state.paused);
         Some((after, if has_paused { last.time } else { own.handled.unwrap_or_else(now) }))
+    }
+
+    /// If updates have written notes of earlier steps since the migration's latest patch, returns the earliest time in them. Temporal
+    /// handles an update after the patch of the same task.
+    pub fn outdated_note(&self) -> Option<i64> {
+        let (own, _) = self.last(Request::is_own_patch)?;
+        let step = |it: &Request| (it.steps().pause, it.steps().resumed_after);
+        let updates = self.0.iter().take_while(|it| it.task <= own.task).filter(|it| it.is_update && !it.is_own());
+        updates.filter(|it| step(it) != step(own)).filter_map(|it| it.steps().after()).min()
     }
 
     /// Returns since when only the migration has set the schedule's state.

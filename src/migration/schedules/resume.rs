@@ -18,8 +18,8 @@ use super::jitter::Delayed;
 use super::note::Steps;
 use super::requests::Requests;
 use super::{
-    all_times, change, describe, jitter, missed, overlap, scheduler, taken_over, times, Pause, Schedule, Span, Timing,
-    LAG_MAX, STEPS_MAX,
+    all_times, change, describe, jitter, missed, outdated_note, overlap, scheduler, taken_over, times, Pause, Schedule,
+    Span, Timing, LAG_MAX, STEPS_MAX,
 };
 use crate::server::{Failed, Server};
 use crate::{now, uncertain};
@@ -31,7 +31,7 @@ pub(super) async fn resume(server: &Server, id: &str) -> anyhow::Result<()> {
     } else {
         between_times().await;
     }
-    let Some(mut found) = describe(server, id).await? else { return Ok(()) };
+    let Some(mut found) = outdated_note::remove(server, id, describe(server, id).await?).await? else { return Ok(()) };
     match jitter::await_gap(server, id, &found).await {
         Err(delayed) if delayed.is::<Delayed>() => return catch_up(server, id, found).await.and(Err(delayed)),
         Ok(true) => found = describe(server, id).await?.unwrap_or(found),
@@ -57,7 +57,7 @@ pub(super) async fn resume(server: &Server, id: &str) -> anyhow::Result<()> {
     // In Temporal 1.31, that scheduler takes no time after an unpause until it is updated.
     let (mut updated, mut needs_update) = (None, is_chasm);
     for _ in 0..STEPS_MAX {
-        let Some(schedule) = latest else { return Ok(()) };
+        let Some(schedule) = outdated_note::remove(server, id, latest).await? else { return Ok(()) };
         // The CHASM scheduler takes every patch for an update.
         let earlier = updated.replace(schedule.info().update_time);
         name_crossed_update(server, id, &schedule, earlier.is_some() && earlier != updated && !is_chasm).await?;

@@ -5,7 +5,7 @@
 use super::missed::BACKFILL;
 use super::requests::{Request, Requests};
 use super::timing::{self, Update};
-use super::{change, describe, jitter, scheduler, times, Schedule, Span, LAG_MAX};
+use super::{change, describe, jitter, outdated_note, scheduler, times, Schedule, Span, LAG_MAX};
 use crate::server::Server;
 use crate::{now, rfc3339, uncertain};
 
@@ -28,6 +28,10 @@ pub async fn name(server: &Server, id: &str, schedule: &Schedule, had_note: bool
         return Ok(None);
     };
     let Some((own, later)) = requests.last(is_own) else { return Ok(None) };
+    if let Some(after) = requests.outdated_note() {
+        uncertain::name(server, outdated_note::finding(id, after)).await?;
+        return change::conclude(server, id, schedule).await.map(|()| None);
+    }
     if own.is_repeated_pause() && name_overtaken(server, id, schedule).await? {
         return change::conclude(server, id, schedule).await.map(|()| None);
     }

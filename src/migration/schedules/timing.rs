@@ -64,7 +64,7 @@ pub enum Update {
 /// Returns how users have updated the schedule since the migration has written its note.
 pub async fn update(server: &Server, id: &str, schedule: &Schedule) -> Result<Option<Update>, Failed> {
     let Some(since) = schedule.pause.map(|pause| pause.time).or(schedule.resumed_after) else { return Ok(None) };
-    let Schedule { pause, resumed_after, counted_until, noted_timing: timing, .. } = *schedule;
+    let steps @ Steps { pause, counted_until, timing, .. } = schedule.steps();
     // An update that has crossed the migration's request comes before it in the history.
     if timing.is_some_and(|noted| noted.digest != schedule.timing().digest) {
         return Ok(Some(Update::ChangesTiming));
@@ -72,7 +72,6 @@ pub async fn update(server: &Server, id: &str, schedule: &Schedule) -> Result<Op
     if server.is_everstep() || time_of(schedule.info().update_time) < since - LAG_MAX {
         return Ok(None);
     }
-    let steps = Steps { pause, resumed_after, counted_until, timing };
     let has_written = |it: &Request| it.is_own() && it.steps() == steps;
     let requests = Requests::until(server, id, has_written, Some(0)).await?.unwrap_or_default();
     let Some((own, later)) = requests.last(has_written) else {

@@ -144,6 +144,9 @@ async fn compare_schedules(
             continue;
         };
         met.add_queue(original.task_queue());
+        if let Some(copy) = &copy {
+            schedules::outdated_note::find(target, &id, copy).await?.inspect(|it| report.uncertain(because(it)));
+        }
         let last_change = |of: &schedules::Schedule| time_of(of.info().create_time).max(time_of(of.info().update_time));
         // The last pass may have copied a change from after the beginning of `finish`.
         let changed = Some(last_change(&original))

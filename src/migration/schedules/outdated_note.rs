@@ -1,0 +1,49 @@
+//! Finds the schedules on Temporal to which a user's update has written an outdated note of the migration.
+//!
+//! An update sends back the state that its client has read, and most SDKs send no conflict token. So it can pause the schedule again,
+//! with a note that asks for times which the migration has made up for already.
+
+use proto::temporal::api::schedule::v1::SchedulePatch;
+
+use super::missed::BACKFILL;
+use super::requests::{Request, Requests};
+use super::{change, Schedule, LAG_MAX};
+use crate::server::{Failed, Server};
+use crate::{rfc3339, time_of, uncertain};
+
+pub fn finding(id: &str, after: i64) -> String {
+    format!(
+        "an update has written an outdated note of the migration to the schedule {id:?}, which may skip times from {} on: see that \
+         it is paused or not as its users want, and {BACKFILL}",
+        rfc3339(after)
+    )
+}
+
+/// Returns the finding if a schedule has got such a note since the migration's latest patch.
+pub async fn find(server: &Server, id: &str, schedule: &Schedule) -> Result<Option<String>, Failed> {
+    let updated = time_of(schedule.info().update_time);
+    if updated <= schedule.steps().after().map_or(0, |after| after - LAG_MAX) {
+        return Ok(None);
+    }
+    let requests = Requests::until(server, id, Request::is_own_patch, Some(0)).await?.unwrap_or_default();
+    Ok(requests.outdated_note().map(|after| finding(id, after)))
+}
+
+/// Names and removes a note that is outdated, and returns the schedule as it is then. It stays as the update has left it, because
+/// nothing shows whether that was meant to pause it.
+pub async fn remove(server: &Server, id: &str, read: Option<Schedule>) -> anyhow::Result<Option<Schedule>> {
+    let schedule = match read {
+        Some(schedule) if schedule.has_note() => schedule,
+        other => return Ok(other),
+    };
+    let Some(finding) = find(server, id, &schedule).await? else { return Ok(Some(schedule)) };
+    uncertain::name(server, finding).await?;
+    let note = Some(schedule.state().notes).filter(|note| !note.is_empty());
+    let patch = match schedule.stored.paused {
+        true => SchedulePatch { pause: note.unwrap_or("Paused by an update".into()), ..Default::default() },
+        false => SchedulePatch { unpause: note.unwrap_or("Unpaused by an update".into()), ..Default::default() },
+    };
+    // Temporal would ignore a patch whose request id stands for that note.
+    let as_own = Schedule { pause: None, resumed_after: None, counted_until: None, ..schedule };
+    change::patch(server, id, &as_own, patch).await
+}
