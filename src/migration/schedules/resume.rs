@@ -142,15 +142,7 @@ async fn make_up(
     let (state, until) = (schedule.state(), schedule.counted_until.or(spans.last().map(|(_, until)| *until)));
     if state.limited_actions && schedule.counted_until.is_none() {
         if let Some((count, counted_until)) = count(server, id, &spans, left).await? {
-            let remaining_actions = state.remaining_actions - count;
-            let steps = Steps {
-                pause: schedule.pause,
-                resumed_after: schedule.resumed_after,
-                counted_until: Some(counted_until),
-                timing: Some(Timing { limit: Some(remaining_actions), ..schedule.timing() }),
-            };
-            let state = ScheduleState { notes: steps.note(&state.notes), remaining_actions, ..schedule.stored.clone() };
-            return change::update(server, id, schedule, state).await;
+            return deduct(server, id, schedule, count, counted_until, left).await;
         }
         spans.retain(|_| left > 0);
     }
@@ -177,12 +169,33 @@ async fn make_up(
     Ok(patched)
 }
 
+/// Lowers the limit by `count` of the actions that were `left`. Each action changes the conflict token, so on a slow server a schedule
+/// with a short interval would overtake every update that has the token from before the counting.
+async fn deduct(
+    server: &Server,
+    id: &str,
+    counted: &Schedule,
+    count: usize,
+    counted_until: i64,
+    left: usize,
+) -> anyhow::Result<Option<Schedule>> {
+    let Some(latest) = describe(server, id).await? else { return Ok(None) };
+    let used = counted.remaining_actions().saturating_sub(latest.remaining_actions());
+    if latest.version() != counted.version() || count + used > left {
+        return Ok(Some(latest));
+    }
+    let remaining_actions = latest.stored.remaining_actions - count as i64;
+    let timing = Some(Timing { limit: Some(remaining_actions), ..latest.timing() });
+    let notes = Steps { counted_until: Some(counted_until), timing, ..latest.steps() }.note(&latest.state().notes);
+    change::update(server, id, &latest, ScheduleState { notes, remaining_actions, ..latest.stored.clone() }).await
+}
+
 /// Returns how many workflows a backfill of some spans may start with the actions that are `left`, if any, and where it must end.
-async fn count(server: &Server, id: &str, spans: &[Span], left: usize) -> Result<Option<(i64, i64)>, Failed> {
+async fn count(server: &Server, id: &str, spans: &[Span], left: usize) -> Result<Option<(usize, i64)>, Failed> {
     let mut missed = Vec::new();
     for (after, until) in spans {
         missed.extend(all_times(server, id, *after, *until).await?);
     }
     let until = if missed.len() > left { missed[..left].last() } else { spans.last().map(|(_, until)| until) };
-    Ok(until.filter(|_| !missed.is_empty()).map(|until| (missed.len().min(left) as i64, *until)))
+    Ok(until.filter(|_| !missed.is_empty()).map(|until| (missed.len().min(left), *until)))
 }
