@@ -56,6 +56,11 @@ impl Failed {
         self.status.code() == Code::FailedPrecondition && self.status.message() != OTHER_CLUSTER
     }
 
+    /// Returns whether Temporal cannot query a scheduler until it has repeated its workflow task.
+    pub(super) fn is_between_tasks(&self) -> bool {
+        self.is_failed_precondition() && self.status.message().contains("Workflow Task in failed state")
+    }
+
     pub fn with_status(self, status: Status) -> Self {
         Self { status, ..self }
     }

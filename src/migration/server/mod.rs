@@ -39,6 +39,8 @@ const BACKOFF_MAX: Duration = Duration::from_secs(2);
 const FIRST_PATIENCE: Duration = Duration::from_secs(10);
 /// Attempts for an internal error, which may be caused by the request.
 const INTERNAL_ATTEMPTS: u32 = 4;
+/// How long Temporal may take to repeat a scheduler's workflow task that has failed under load.
+const TASK_RETRY_MAX: Duration = Duration::from_secs(30);
 /// Shortest time between two notes that the server is being waited for.
 const NOTE_INTERVAL: Duration = Duration::from_secs(5);
 const RESPONSE_BYTES_MAX: usize = 128 << 20;
@@ -264,7 +266,7 @@ impl Server {
                     !is_too_large(&failed.status)
                 }
                 Internal => attempt < INTERNAL_ATTEMPTS,
-                _ => false,
+                _ => failed.is_between_tasks() && began.elapsed() < TASK_RETRY_MAX,
             };
             let is_reached = self.has_answered.load(Relaxed) || std::error::Error::source(&failed.status).is_none();
             if !may_pass || began.elapsed() >= if is_reached { PATIENCE } else { FIRST_PATIENCE } {
