@@ -43,15 +43,16 @@ class Held(Relay):
 class Kept(Relay):
     """Answers the first request that matches with an error, but keeps it until `pass_on`."""
 
-    def __init__(self, temporal, method, containing=b"", code=grpc.StatusCode.INTERNAL):
+    def __init__(self, temporal, method, containing=b"", code=grpc.StatusCode.INTERNAL, message="from the relay"):
         super().__init__(temporal)
+        self.message = message
         self.method, self.containing, self.code, self.kept = method, containing, code, None
 
     def relay(self, path, request, call):
         if self.kept or not path.endswith(self.method) or not re.search(self.containing, request):
             return super().relay(path, request, call)
         self.kept = (path, request)
-        return call.abort(self.code, "from the relay")
+        return call.abort(self.code, self.message)
 
     def pass_on(self):
         path, request = self.kept

@@ -169,10 +169,11 @@ def namespaces(cases):
 
 async def eventually(condition, seconds=PATIENCE):
     """Returns the first true result of a coroutine function."""
-    deadline = time.monotonic() + seconds
+    deadline, pause = time.monotonic() + seconds, 0.2
     while not (result := await condition()):
         assert time.monotonic() < deadline, f"{condition.__name__} does not hold after {seconds} s"
-        await asyncio.sleep(0.2)
+        await asyncio.sleep(pause)
+        pause = min(1.2 * pause, 1)
     return result
 
 

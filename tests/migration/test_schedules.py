@@ -62,6 +62,14 @@ class Overtaken(Relay):
         return answer
 
 
+class SlowToCount(Relay):
+    """Lets the schedule take an action while a command counts its times."""
+
+    def relay(self, path, request, call):
+        time.sleep(EVERY.seconds / 3 * path.endswith("ListScheduleMatchingTimes"))
+        return super().relay(path, request, call)
+
+
 class Case:
     """A namespace with a schedule whose workflows may overlap and soon end, so that a repeated time shows."""
 
@@ -107,16 +115,16 @@ class Case:
         async with self.killed([*FINISH, *flags], method):
             pass
 
-    async def assert_each_time_has_run_once(self, count=None, keep=bool):
+    async def assert_each_time_has_run_once(self, keep=bool):
+        """Temporal starts a backfill's times beside later ones, and lists workflows in any order."""
         since = datetime.now(UTC)
 
-        async def has_caught_up():
+        async def lacks_no_time():
             times = list(filter(keep, await self.times()))
-            return (len(times) >= count if count else times[-1] > since + EVERY) and times
+            gaps = {later - earlier for earlier, later in itertools.pairwise(times)}
+            return gaps and times[-1] > since + EVERY and max(gaps) <= EVERY and gaps
 
-        times = await eventually(has_caught_up)
-        assert {later - earlier for earlier, later in itertools.pairwise(times)} == {EVERY}
-        assert count in (None, (await self.schedule.describe()).info.num_actions)
+        assert await eventually(lacks_no_time) == {EVERY}
 
 
 async def resume_late_and_again(case):
@@ -425,10 +433,21 @@ async def an_import_takes_over_what_an_export_has_left_paused(case):
 
 
 async def a_delayed_resumption_keeps_to_a_limit(case):
-    await case.pause(limit=30)
+    await case.pause(limit=1000)
     await resume_late_and_again(case)
-    await case.assert_each_time_has_run_once(30)
-    assert (await case.state()).remaining_actions == 0
+    await case.assert_each_time_has_run_once()
+    await case.schedule.pause()
+    described = await case.schedule.describe()
+    assert described.info.num_actions + described.schedule.state.remaining_actions == 1000
+
+
+async def the_count_of_missed_times_outlasts_actions_on_a_slow_server(case):
+    await case.pause(limit=1000)
+    async with case.killed(UNDO, "PatchSchedule", FIRST_PATCH):
+        await asyncio.sleep(EVERY.seconds)
+    with SlowToCount(case.source) as relay:
+        await Commands(case.target, relay, case.namespace, TRUST).run(*UNDO)
+    await case.assert_each_time_has_run_once()
 
 
 async def a_delayed_resumption_on_everstep_skips_no_time(case):
@@ -498,6 +517,14 @@ async def a_schedule_that_is_not_found_once_is_resumed(case):
     await case.assert_each_time_has_run_once()
 
 
+async def so_is_one_whose_workflow_task_has_failed_once(case):
+    await case.pause()
+    message = "Unable to query workflow due to Workflow Task in failed state."
+    with Kept(case.source, "DescribeSchedule", code=grpc.StatusCode.FAILED_PRECONDITION, message=message) as relay:
+        await Commands(case.target, relay, case.namespace, TRUST).run(*UNDO)
+    assert not (await case.state()).paused
+
+
 async def an_export_does_not_end_while_a_schedule_may_be_created(case):
     await case.create()
     with Kept(case.temporal, "CreateSchedule", b"Paused for a migration") as relay:
@@ -553,9 +580,8 @@ async def undo_names_those_times_after_later_ones_have_used_up_the_limit(case):
     async def is_used_up():
         return (await case.state()).remaining_actions == 0
 
-    await case.pause(limit=12)
-    assert (await case.state()).paused
-    await asyncio.sleep(3)
+    await pause_before_first(case, EVERY, limit=3, overlap=OVERLAP.overlap)
+    await sleep_until(case.first + EVERY)
     await case.schedule.unpause()
     await eventually(is_used_up)
     assert "skips the times from" in await case.commands.run(*UNDO, code=1)
@@ -801,20 +827,36 @@ async def nor_is_it_exported(case):
     await a_schedule_that_could_skip_times_is_not_paused(case)
 
 
-async def create_daily(case, limit=0, **policy):
-    """Its first time is late enough for a pause."""
+async def pause_before_first(case, every=timedelta(days=1), limit=0, lead=20, **policy):
+    """Creates a schedule that begins at `case.first`, and lets `finish` pause it. Starts over if that came too late."""
+
+    async def is_listed():
+        return [it async for it in await case.client.list_schedules()]
+
     case.client = await Client.connect(case.source.address, namespace=case.namespace)
-    case.first = datetime.fromtimestamp(int(time.time()) + 35, UTC)
-    action = sdk.ScheduleActionStartWorkflow("Job", id="job", task_queue="jobs")
+    action = sdk.ScheduleActionStartWorkflow("Job", id="job", task_queue="jobs", run_timeout=every)
     state = sdk.ScheduleState(limited_actions=limit > 0, remaining_actions=limit)
-    daily = sdk.Schedule(action, from_first(case, timedelta(days=1)), sdk.SchedulePolicy(**policy), state)
-    case.schedule = await case.client.create_schedule("job", daily)
+    for seconds in (lead, 2 * lead, 4 * lead):
+        case.first = datetime.fromtimestamp(int(time.time()) + seconds, UTC)
+        schedule = sdk.Schedule(action, from_first(case, every), sdk.SchedulePolicy(**policy), state)
+        case.schedule = await case.client.create_schedule("job", schedule)
+        await eventually(is_listed)
+        async with case.killed(FINISH, "PatchSchedule"):
+            pass
+        described = await case.schedule.describe()
+        if described.schedule.state.paused and datetime.now(UTC) < case.first:
+            return
+        await case.schedule.delete()
+        for action_taken in described.info.recent_actions:
+            await asyncio.to_thread(
+                case.source.cli, f"workflow delete -n {case.namespace} -w {action_taken.action.workflow_id}"
+            )
+        await case.commands.run(*UNDO, "--force")
+    raise AssertionError("the command takes too long to pause a schedule")
 
 
 async def a_single_time_that_passes_as_the_pause_ends_is_taken(case):
-    await create_daily(case, limit=1)
-    async with case.killed(FINISH, "PatchSchedule"):
-        pass
+    await pause_before_first(case, limit=1, lead=35)
     async with case.killed(UNDO, "PatchSchedule", FIRST_PATCH):
         await sleep_until(case.first + EVERY / 2)
     await case.commands.run(*UNDO)
@@ -831,9 +873,7 @@ async def times_that_overlap_only_in_a_backfill_are_named(case):
 
 
 async def trigger_after_a_missed_time(case, **policy):
-    await create_daily(case, **policy)
-    async with case.killed(FINISH, "PatchSchedule"):
-        pass
+    await pause_before_first(case, **policy)
     await sleep_until(case.first + EVERY)
     await case.schedule.trigger()
     await eventually(case.times)
@@ -1187,6 +1227,7 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         an_overdue_time_does_not_wait_for_a_delayed_one,
         an_undo_that_may_not_write_awaits_a_pause_within_its_deadline,
         a_delayed_resumption_keeps_to_a_limit,
+        the_count_of_missed_times_outlasts_actions_on_a_slow_server,
         a_request_that_comes_after_the_next_command_repeats_no_time,
         no_command_goes_on_while_a_request_may_arrive,
         a_finish_hands_nothing_over_after_an_unanswered_request,
@@ -1203,6 +1244,7 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         a_single_time_that_passes_as_the_pause_ends_is_taken,
         a_schedule_is_paused_again_after_its_limit_was_lowered,
         a_schedule_that_is_not_found_once_is_resumed,
+        so_is_one_whose_workflow_task_has_failed_once,
         a_finish_completes_an_interrupted_resumption,
         a_trigger_during_the_pause_hides_no_time,
         the_target_takes_no_time_again_that_jitter_has_delayed_less,
@@ -1266,16 +1308,17 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
     ]
 
     async def run(case, source, places):
-        """Temporal's development server cannot keep up with the schedules of all cases."""
+        """The servers cannot keep up with the schedules of all cases."""
         async with places:
             try:
                 await case(Case(source, target, temporal, case.__name__, everstep))
             except Exception as error:
                 traceback.print_exception(error)
                 failures.append(f"{case.__name__}: {error!r}")
-            with contextlib.suppress(RPCError):
-                client = await Client.connect(temporal.address, namespace=case.__name__)
-                await client.get_schedule_handle("job").delete()
+            for server in (temporal, everstep, target):
+                with contextlib.suppress(RPCError):
+                    client = await Client.connect(server.address, namespace=case.__name__)
+                    await client.get_schedule_handle("job").delete(rpc_timeout=EVERY / 2)
 
     async def run_at_once():
         asyncio.get_running_loop().set_default_executor(concurrent.futures.ThreadPoolExecutor(32))
