@@ -152,7 +152,7 @@ impl Archiver {
             self.needs_snapshots.notify_one();
         }
         copies.copy_logs(Round::Changes).await?;
-        if copies.lacks_a_base() || copies.has_unchecked_base() {
+        if copies.lacks_a_base() || copies.has_incomplete_base() || copies.has_unchecked_base() {
             self.needs_snapshots.notify_one();
         }
         Ok(())
@@ -232,8 +232,9 @@ impl Archiver {
                 status.error = UNCHECKED_BASE.into();
             }
             status.splits = copies.known().splits_copied as u32;
+            let is_readable = copies.has_own_data_keys();
             let stored = &copies.known().stored;
-            status.time = stored.latest().unwrap_or_default();
+            status.time = stored.latest().filter(|_| is_readable).unwrap_or_default();
             status.copied =
                 stored.shards.iter().map(|shard| shard.stretches().last().map_or(0, |log| log.last)).collect();
             metrics::gauge!("everstep_backup_time").set((status.time / SECOND) as f64);

@@ -71,7 +71,7 @@ impl Copies {
     /// briefly, so this looks once at each folder that appears.
     pub(super) async fn require_own_data_keys(&self) -> anyhow::Result<()> {
         let generation = self.known().generation;
-        if self.storage.keys().is_empty() || generation == self.known().generation_with_own_keys {
+        if self.has_own_data_keys() {
             return Ok(());
         }
         let shards = self.known().stored.shards.len();
@@ -86,6 +86,11 @@ impl Copies {
         }
         self.known().generation_with_own_keys = generation;
         Ok(())
+    }
+
+    pub(super) fn has_own_data_keys(&self) -> bool {
+        let known = self.known();
+        self.storage.keys().is_empty() || known.generation == known.generation_with_own_keys
     }
 
     /// Returns whether the storage still has the backup's oldest and newest objects, `cluster.json` and `progress.json`. If not, it may

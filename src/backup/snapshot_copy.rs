@@ -36,6 +36,14 @@ impl Copies {
         })
     }
 
+    /// Returns whether the newest snapshot of some shard has lost a part, even if an older one can stand in for it.
+    pub(super) fn has_incomplete_base(&self) -> bool {
+        let stored = &self.known().stored;
+        stored.live_shards().into_iter().map(|shard| &stored.shards[shard]).any(|objects| {
+            objects.snapshots.keys().next_back().copied() != objects.complete_snapshots().next_back().map(|it| it.0)
+        })
+    }
+
     /// Returns whether some shard has an [unchecked](super::unchecked) newest snapshot, which a node could replace.
     pub(super) fn has_unchecked_base(&self) -> bool {
         let shards = self.known().stored.live_shards();

@@ -176,7 +176,8 @@ fn backup(status: &ClusterStatusResponse) -> String {
     }
     let reached = age(backup).map(|age| format!("{} ({} s ago)", format_time(backup.time), age.as_secs()));
     let state = match (reached, old_backup_node(status)) {
-        (Some(reached), None) => format!("can be restored to {reached}"),
+        (Some(reached), None) if backup.error.is_empty() => format!("can be restored to {reached}"),
+        (Some(reached), None) => format!("was copied up to {reached}"),
         (Some(reached), Some(node)) => format!(
             "is copied up to {reached}, but NOT CHECKED by the old version of node {node}; `everstep backup verify` checks it"
         ),
@@ -336,6 +337,7 @@ mod tests {
         assert!(to_table(&status).contains("NOT CHECKED") && to_json(&status)["backup"]["checked"] == false);
         status.nodes[0].format = 4;
         assert!(to_table(&status).contains("(7200 s ago), and FAILS: denied"), "{}", to_table(&status));
+        assert!(!to_table(&status).contains("can be restored"));
         assert_eq!(to_json(&status)["backup"]["error"], "denied");
     }
 

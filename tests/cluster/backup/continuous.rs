@@ -182,6 +182,19 @@ async fn a_folder_that_is_replaced_within_a_round_is_listed_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_damaged_snapshot_is_replaced_although_an_older_one_can_stand_in() {
+    let site = site(|_| {}).await;
+    site.fill("later", 3).await;
+    site.create();
+    let manifests = entries(&entries(&site.storage()).remove(0).join("1/snapshots"));
+    let [_, .., newest] = &manifests[..] else { panic!("there is only {manifests:?}") };
+    fs_err::write(newest, []).expect("written");
+    testkit::until("it is repaired", crate::in_process::TIMEOUT, async || stored(&site).await.problems().is_empty())
+        .await;
+    site.node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_lost_log_segment_is_noticed_long_before_the_next_snapshot_is_due() {
     let site = site(|_| {}).await;
     for name in ["lost", "later"] {

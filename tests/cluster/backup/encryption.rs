@@ -109,9 +109,10 @@ async fn a_file_with_another_data_key_fails_the_backup_until_it_is_deleted() {
     let foreign = storage.join(&folder).join("00");
     fs_err::copy(entries(&other.join(&folder)).remove(0), &foreign).expect("copied");
     let node = Node::start(config).await.expect("it starts");
-    let error = || node.server().node_status().backup.unwrap_or_default().error;
-    restarts::until("the failure shows", async || error().contains("was encrypted with the data key")).await;
+    let status = || node.server().node_status().backup.unwrap_or_default();
+    restarts::until("the failure shows", async || status().error.contains("was encrypted with the data key")).await;
+    assert_eq!(status().time, 0);
     fs_err::remove_file(foreign).expect("removed");
-    restarts::until("the backup works again", async || error().is_empty()).await;
+    restarts::until("the backup works again", async || status().error.is_empty() && status().time > 0).await;
     node.shutdown().await;
 }
