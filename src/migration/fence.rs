@@ -6,13 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use anyhow::{anyhow, ensure, Context};
+use anyhow::{ensure, Context};
 use everstep_base::client::MIGRATION_CLIENT;
 use futures::{StreamExt, TryStreamExt};
 use proto::temporal::api::enums::v1::TaskQueueType;
 use proto::temporal::api::taskqueue::v1::{RateLimit, RateLimitConfig};
 use proto::temporal::api::workflowservice::v1::update_task_queue_config_request::RateLimitUpdate;
 use proto::temporal::api::workflowservice::v1::UpdateTaskQueueConfigRequest;
+use tokio::time::{sleep, Instant};
 
 use crate::condition::Condition;
 use crate::records::Records;
@@ -26,8 +27,16 @@ const QUEUES_MAX: usize = 1000;
 const REASON_PREFIX: &str = "Closed for a migration by everstep. Earlier limit: ";
 const REASON_SEPARATOR: &str = "; earlier reason: ";
 const REASON_BYTES_MAX: usize = 1000;
-/// How long a queue's partitions may take to learn of a limit.
+/// Temporal stores a limit with the workflow queue of the same name. The activity queue, which descriptions show, may take this long
+/// to learn of it.
+const SHOWING_MAX: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long that queue's other partitions may take then.
 const SPREADING_TIME: Duration = Duration::from_secs(1);
+
+#[derive(Debug, thiserror::Error)]
+#[error("Temporal has accepted a limit for the task queue {0:?}, but does not show it: look at that limit, and run the command again")]
+pub struct NotShown(String);
 
 /// Fails if it is known beforehand that these queues cannot be closed.
 pub fn require_possible(source: &Server, queues: &BTreeSet<String>) -> anyhow::Result<()> {
@@ -49,7 +58,7 @@ pub async fn close(source: &Server, queues: &BTreeSet<String>) -> anyhow::Result
         set_limit(source, queue, &present, closed(&unfenced(present.clone()))).await
     };
     for_each(source, queues, close).await?;
-    tokio::time::sleep(SPREADING_TIME).await;
+    sleep(SPREADING_TIME).await;
     Ok(())
 }
 
@@ -60,8 +69,11 @@ pub async fn reopen(source: &Server) -> anyhow::Result<()> {
         return Ok(());
     }
     let queues = named_in(source, &records)?;
-    settings::require_consent(source)
-        .map_err(|why| anyhow!("the task queues of pending activities stay closed at {source}: {why}"))?;
+    if let Err(why) = settings::require_consent(source) {
+        let are_open = lifted(source, &queues).await?.len() == queues.len();
+        ensure!(are_open, "the task queues of pending activities stay closed at {source}: {why}");
+        return Ok(Records::clear(source, records.into_keys().collect()).await?);
+    }
     let reopen = |queue| async move {
         let present = limit(source, queue).await?;
         match earlier(&present) {
@@ -72,6 +84,19 @@ pub async fn reopen(source: &Server) -> anyhow::Result<()> {
     eprintln!("reopening the task queues of pending activities");
     for_each(source, &queues, reopen).await?;
     Ok(Records::clear(source, records.into_keys().collect()).await?)
+}
+
+/// Removes the queues from the records that are open, except those that this command has `closed`. They were recorded for a request that
+/// has failed or was never sent, and must not pass for reopened ones. Returns the others.
+pub async fn forget_open(source: &Server, closed: &BTreeSet<String>) -> anyhow::Result<BTreeSet<String>> {
+    let mut records = RECORDS.read(source).await?;
+    let named = named_in(source, &records)?;
+    let rest = &named - &BTreeSet::from_iter(lifted(source, &(&named - closed)).await?);
+    if rest != named {
+        records.remove(&RECORDS.put(source, serde_json::to_string(&rest)?).await?);
+        Records::clear(source, records.into_keys().collect()).await?;
+    }
+    Ok(rest)
 }
 
 /// Returns those of the queues that give out activities.
@@ -122,10 +147,10 @@ async fn for_each<'q, F>(
     change: impl Fn(&'q str) -> F,
 ) -> anyhow::Result<()>
 where
-    F: std::future::Future<Output = Result<(), Failed>>,
+    F: std::future::Future<Output = anyhow::Result<()>>,
 {
     let changes = futures::stream::iter(queues).map(|queue| change(queue)).buffer_unordered(runs::CONCURRENCY);
-    late::watch(source, async { Ok(changes.collect::<Vec<_>>().await.into_iter().collect::<Result<(), _>>()?) }).await
+    late::watch(source, async { changes.collect::<Vec<_>>().await.into_iter().collect() }).await
 }
 
 async fn limit(source: &Server, queue: &str) -> Result<RateLimitConfig, Failed> {
@@ -133,8 +158,8 @@ async fn limit(source: &Server, queue: &str) -> Result<RateLimitConfig, Failed> 
     Ok(config.and_then(|config| config.queue_rate_limit).unwrap_or_default())
 }
 
-/// Replaces the limit that the caller has just read, unless a user has by the time of a later attempt.
-async fn set_limit(source: &Server, queue: &str, read: &RateLimitConfig, new: RateLimitUpdate) -> Result<(), Failed> {
+/// Replaces the limit that the caller has just read, unless a user has by the time of a later attempt. Returns once Temporal shows that.
+async fn set_limit(source: &Server, queue: &str, read: &RateLimitConfig, new: RateLimitUpdate) -> anyhow::Result<()> {
     let (name, known) = (queue.to_owned(), [read.rate_limit, new.rate_limit]);
     let source = source.only_while(Condition::seen(source, move |source| {
         let name = name.clone();
@@ -155,5 +180,11 @@ async fn set_limit(source: &Server, queue: &str, read: &RateLimitConfig, new: Ra
         update_queue_rate_limit: Some(new),
         ..Default::default()
     };
-    source.call(request).await.map(drop)
+    source.call(request).await?;
+    let until = Instant::now() + SHOWING_MAX;
+    while limit(&source, queue).await? == *read {
+        ensure!(Instant::now() < until, NotShown(queue.into()));
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
 }

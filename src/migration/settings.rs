@@ -144,20 +144,20 @@ pub async fn describe_queue(
 /// that were met count there. Returns false if these were too many to remember.
 async fn find_queues(migration: &Migration, met: &mut Names) -> Result<bool, Failed> {
     let Migration { source, target, .. } = migration;
-    let are_all = source.is_everstep() || met.queues.len() < NAMES_MAX;
-    if source.is_everstep() {
-        met.queues = source.configured_queues().await?.into_iter().collect();
+    if source.is_everstep() && target.is_everstep() {
+        met.queues.clear();
     }
-    if target.is_everstep() {
-        met.queues.extend(target.configured_queues().await?);
+    let are_all = met.queues.len() < NAMES_MAX;
+    for server in [source, target].into_iter().filter(|server| server.is_everstep()) {
+        met.queues.extend(server.configured_queues().await?);
     }
     Ok(are_all)
 }
 
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the command has to set limits of task queues there, and would replace one that somebody sets at that moment: make sure that \
-     nobody does, and pass --replace-queue-limits"
+    "the command has to set a limit on Temporal, and would replace one that somebody sets at that moment: make sure that nobody \
+     does, and pass --replace-queue-limits"
 )]
 pub struct NoConsent;
 
@@ -166,17 +166,17 @@ pub fn require_consent(server: &Server) -> Result<(), NoConsent> {
     (server.is_everstep() || server.replaces_queue_limits).then_some(()).ok_or(NoConsent)
 }
 
-/// Returns why the limits of an Everstep source's task queues may not be exported.
-pub async fn obstacle_to_export(Migration { source, target, .. }: &Migration) -> Result<Option<String>, Failed> {
-    let Err(why) = require_consent(target) else { return Ok(None) };
+/// Reports the task queues of an Everstep source whose limits the command may not export.
+pub async fn check_export(Migration { source, target, .. }: &Migration, report: &mut Report) -> Result<(), Failed> {
+    let Err(why) = require_consent(target) else { return Ok(()) };
     for name in source.configured_queues().await? {
         for kind in [TaskQueueType::Workflow, TaskQueueType::Activity] {
             if limits(source, &name, kind).await? != Limits::default() {
-                return Ok(Some(format!("the limits of the task queue {name:?} cannot move to {target}: {why}")));
+                report.problem_once(Problem::new("task queue", &name, why.to_string()));
             }
         }
     }
-    Ok(None)
+    Ok(())
 }
 
 /// Gives the target's task queues the limits and fairness weights of the source's.
@@ -229,7 +229,10 @@ async fn copy_queue(migration: &Migration, name: &str, kind: TaskQueueType) -> R
             },
         ),
     };
-    refusal(migration.target.call(request).await)
+    match migration.target.call(request).await {
+        Err(failed) if failed.is_not_offered() => Ok(Some(format!("its limits cannot be set: {failed}"))),
+        answer => refusal(answer),
+    }
 }
 
 /// Returns the task queues whose settings differ between the two sides.

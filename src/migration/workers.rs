@@ -147,7 +147,8 @@ impl<'s> Watch<'s> {
         if open.is_empty() {
             return Ok(false);
         } else if let Err(why) = fence::close(self.server, &open).await {
-            if why.is::<MayArrive>() || why.downcast_ref::<Failed>().is_some_and(|failed| failed.is_withheld) {
+            let is_withheld = why.downcast_ref::<Failed>().is_some_and(|failed| failed.is_withheld);
+            if is_withheld || why.is::<MayArrive>() || why.is::<fence::NotShown>() {
                 return Err(why);
             }
             return self.require_word(&open, why).map(|()| false);
@@ -157,6 +158,13 @@ impl<'s> Watch<'s> {
         );
         self.closed.extend(open);
         Ok(true)
+    }
+
+    /// Ends the closing of queues, and takes over those that earlier attempts have closed.
+    pub async fn end_fence(&mut self) -> anyhow::Result<()> {
+        let closed = fence::forget_open(self.server, &self.closed).await?;
+        self.closed.extend(closed);
+        Ok(())
     }
 
     /// Fails if a worker may still be running an attempt that the target would retry for lack of heartbeats.

@@ -5,6 +5,7 @@ import itertools
 import time
 from datetime import UTC, datetime, timedelta
 
+import grpc
 import pytest
 from by_hand import COMPLETE, event_types, poll_activity, run_task, schedule_activity, take, take_activity
 from held import Held, Kept
@@ -62,6 +63,16 @@ async def set_rate_limit(client, rate):
         namespace=client.namespace, task_queue="orders", task_queue_type=ACTIVITY, update_queue_rate_limit=limit
     )
     await client.workflow_service.update_task_queue_config(request)
+    await until_limit_is(client, rate)
+
+
+async def until_limit_is(client, rate):
+    """Temporal's descriptions lag behind an update."""
+
+    async def is_shown():
+        return (await rate_limit(client) or [None])[0] == rate
+
+    await eventually(is_shown)
 
 
 async def let_activity_wait(source):
@@ -105,6 +116,24 @@ async def no_limit_is_replaced_without_consent(source, commands):
     assert await rate_limit(source) is None
 
 
+async def a_queue_that_was_never_closed_is_not_taken_for_a_reopened_one(source, commands):
+    await let_activity_wait(source)
+    with Kept(commands.other, "UpdateTaskQueueConfig", code=grpc.StatusCode.PERMISSION_DENIED) as relay:
+        await Commands(commands.own, relay, source.namespace).run("import finish", "--busy-workers-stopped")
+    await commands.run("import verify")
+
+
+async def a_refused_finish_hides_no_limit_from_the_next(source, commands):
+    await source.start_workflow("Order", id="order", task_queue="workflows")
+    await run_task(source, "workflows", schedule_activity("orders"), identity="")
+    await eventually(lambda: has_workflows(source))
+    await set_rate_limit(source, 5)
+    await Commands(commands.own, commands.other, source.namespace, without=REPLACE_LIMITS).run("import finish", code=1)
+    await source.get_workflow_handle("order").terminate()
+    await commands.run("import finish")
+    assert await rate_limit(await Client.connect(commands.own.address, namespace=source.namespace)) == (5, "the bank")
+
+
 async def finish_stops_if_a_user_reopens_a_queue(source, commands):
     await let_activity_wait(source)
     with Held(commands.other, "UpdateTaskQueueConfig", "answer") as relay:
@@ -129,7 +158,7 @@ async def no_undo_goes_on_while_a_request_may_close_a_queue(source, commands):
         assert "--trust-deadlines" in await commands.run("import undo", "--yes", code=1)
         relay.is_released.set()
         assert await asyncio.to_thread(relay.has_passed.wait, PATIENCE)
-    assert (await rate_limit(source))[0] == 0
+    await until_limit_is(source, 0)
     await commands.run("import undo", "--yes", "--trust-deadlines")
     assert await rate_limit(source) is None
 
@@ -409,6 +438,8 @@ def test_an_import_neither_doubles_nor_loses_activities_or_times(tmp_path):
     cases = [
         a_closed_queue_keeps_its_own_limit,
         no_limit_is_replaced_without_consent,
+        a_queue_that_was_never_closed_is_not_taken_for_a_reopened_one,
+        a_refused_finish_hides_no_limit_from_the_next,
         finish_stops_if_a_user_reopens_a_queue,
         no_undo_goes_on_while_a_request_may_close_a_queue,
         an_internal_error_is_no_answer,

@@ -3,7 +3,9 @@
 import asyncio
 import json
 
+import grpc
 from by_hand import run_task
+from held import Kept
 from servers import REPLACE_LIMITS, Commands, Everstep, Temporal, eventually
 from temporalio.api.command.v1 import Command
 from temporalio.api.common.v1 import Payload
@@ -74,18 +76,24 @@ async def move_out(temporal, cluster):
     assert "another destination" in json.dumps(await commands.run("export finish", code=1))
     cluster.cli("schedule create -n leaving -s exclusive --interval 3000d --type Open --task-queue q")
     cluster.cli("schedule trigger -n leaving -s exclusive")
+    cluster.cli("workflow start -n leaving --type Open --task-queue nights")
     cluster.cli("schedule toggle -n leaving -s exclusive --pause")
     temporal.cli("operator nexus endpoint delete --name pay")
     cluster.concurrency("set -n leaving -t q --workflow-type Open --per-key 1")
     assert "Temporal has no such limit" in " ".join((await commands.run("export check"))["notes"])
     assert "--overlap-schedules" in await commands.run("export finish", "--acknowledge-uncertain", code=1)
     careful = Commands(cluster, temporal, "leaving", without=REPLACE_LIMITS)
-    assert REPLACE_LIMITS in " ".join((await careful.run("export check"))["notes"])
-    assert REPLACE_LIMITS in await careful.run("export finish", "--overlap-schedules", code=1)
+    for step in ("check", "finish"):
+        assert REPLACE_LIMITS in json.dumps((await careful.run(f"export {step}", code=1))["problems"])
+    with Kept(temporal, "UpdateTaskQueueConfig", code=grpc.StatusCode.PERMISSION_DENIED) as relay:
+        report = await Commands(cluster, relay, "leaving").run("export finish", "--overlap-schedules", code=1)
+    assert "its limits cannot be set" in json.dumps(report["problems"])
     await commands.run("export finish", "--overlap-schedules")
     assert limit(temporal, "leaving", "idle")["requestsPerSecond"] == 7
     assert (await commands.run("export verify", "--allow-uncertain"))["problem_count"] == 1, "the endpoint's handlers"
     temporal.cli("operator nexus endpoint delete --name pay")
-    assert "does not have it" in json.dumps(await commands.run("export verify", code=1))
+    set_limit(temporal, "leaving", "nights")
+    problems = json.dumps(await commands.run("export verify", code=1))
+    assert "does not have it" in problems and "other limits" in problems
     assert "answers of its handlers" in await commands.run("export undo", "--force", "--yes", code=1)
     assert "both may be serving" in json.dumps(await commands.run("export verify", code=1))

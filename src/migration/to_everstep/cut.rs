@@ -218,6 +218,7 @@ async fn prepare(
             watch.require_none(&found.queues).await?;
         }
         watch.require_no_overlap(&found.queues.activities)?;
+        watch.end_fence().await?;
     }
     let Found { mut names, queues, refused_closed, schedules, .. } = found;
     settings::copy_search_attributes(migration, &names, report).await?;

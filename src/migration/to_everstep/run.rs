@@ -78,6 +78,12 @@ pub struct Read {
 }
 
 impl Read {
+    /// Notes what events refer to that no complete `copy` has dealt with.
+    fn follow(&mut self, run: &Described, events: &[HistoryEvent]) {
+        self.references.add_events(run, events);
+        events.iter().filter_map(events::activity_queue).for_each(|queue| self.names.add_queue(queue));
+    }
+
     fn add_activity_queues<'q>(&mut self, all: impl IntoIterator<Item = &'q String>) {
         for queue in all {
             self.queues.add(TaskQueueType::Activity, queue);
@@ -101,7 +107,7 @@ impl From<Failed> for Stop {
 }
 
 impl Copier {
-    /// Returns when the last complete `copy` began. The references of runs that closed later may not have been followed.
+    /// Returns when the last complete `copy` began. The runs and task queues that later events refer to may not have been copied.
     fn followed_until(&self) -> i64 {
         self.copied_until + super::CLOSED_LAG_MAX
     }
@@ -207,11 +213,11 @@ impl Copier {
             self.hold_against_limits(run, &[], &mut read)?;
             read.add_activity_queues(&known.activity_queues);
             read.is_unsettled |= known.awaits_replies;
-            if known.last_event_time >= self.followed_until() && !migration.source.is_everstep() {
+            if !self.has_followed(known.last_event_time) {
                 let _memory = migration.memory.reserve(run).await;
                 let history =
                     runs::history(&migration.target, &run.execution, known.history_length).await?.unwrap_or_default();
-                read.references.add_events(run, self.unfollowed(&history, &known));
+                read.follow(run, self.unfollowed(&history, &known));
             }
             if !state.is_in(&known) {
                 self.send_parts(&run.execution, &[], &state).await?;
@@ -235,7 +241,7 @@ impl Copier {
             self.send(Item::RemovedRun(RemoveRun { workflow_id, run_id })).await?;
             known = CopiedRun::default();
         }
-        read.references.add_events(run, self.unfollowed(&history, &known));
+        read.follow(run, self.unfollowed(&history, &known));
         let new = &history[known.history_length as usize..];
         self.note_events(new, &mut read);
         let is_needed = |event: &HistoryEvent| {
@@ -266,9 +272,12 @@ impl Copier {
 
     /// A closed run never changes, so its copy is read only once.
     pub fn is_final(&self, copy: &CopiedRun) -> bool {
-        copy.digest != 0
-            && !copy.is_open
-            && (copy.last_event_time < self.followed_until() || self.migration.source.is_everstep())
+        copy.digest != 0 && !copy.is_open && self.has_followed(copy.last_event_time)
+    }
+
+    /// Returns whether the target has all that the source's events until a time refer to. Everstep lists that by itself.
+    pub fn has_followed(&self, time: i64) -> bool {
+        time < self.followed_until() || self.migration.source.is_everstep()
     }
 
     async fn send_parts(&self, run: &WorkflowExecution, events: &[HistoryEvent], state: &State) -> Result<(), Failed> {
@@ -279,7 +288,6 @@ impl Copier {
     }
 
     fn note_events(&self, events: &[HistoryEvent], read: &mut Read) {
-        events.iter().filter_map(events::activity_queue).for_each(|queue| read.names.add_queue(queue));
         let Some(since) = self.quiet_since else { return };
         read.is_in_use |=
             events.iter().any(|event| time_of(event.event_time) > since && events::is_from_outside(event));

@@ -120,7 +120,7 @@ impl Found {
 
 async fn copy_one(copier: &Copier, named: &StandaloneRef, listed_close_time: i64) -> Result<Outcome, Failed> {
     let migration = &copier.migration;
-    if listed_close_time != 0 && copier.epoch.is_some() {
+    if listed_close_time != 0 && copier.epoch.is_some() && copier.has_followed(listed_close_time) {
         let copied_close_time = standalone::close_time(&migration.target, named).await?;
         if copied_close_time.abs_diff(listed_close_time) <= LISTED_TIME_ERROR {
             return Ok(Outcome::Unchanged);

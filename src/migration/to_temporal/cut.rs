@@ -5,7 +5,7 @@ use std::future::ready;
 use std::pin::pin;
 use std::sync::Arc;
 
-use anyhow::{anyhow, bail, ensure, Context};
+use anyhow::{bail, ensure, Context};
 use everstep_base::client::MIGRATION_CLIENT;
 use futures::{StreamExt, TryStreamExt};
 use proto::temporal::api::common::v1::WorkflowExecution;
@@ -68,7 +68,9 @@ pub async fn finish(migration: &Arc<Migration>, concessions: Concessions) -> any
     if created.is_finished {
         resume_delayed(migration, &created).await?;
         uncertain::require_acknowledged(&migration.target).await?;
-        return Ok(Report::default().conclude(done, ""));
+        let outcome =
+            format!("{done} The export was finished before, so nothing was copied or compared: run `verify`.");
+        return Ok(Report::default().conclude(outcome, ""));
     }
     let target = created.until(&migration.target, FINISHED_KEY).only_while(created.is_cut(&migration.source));
     let turn = Turn::take(&target).await?;
@@ -160,11 +162,11 @@ async fn prepare(
     let trial::Tried { wait, overlapping, running_activity } =
         trial::all(migration, &unsent, Some(created.target.clone()), report).await?;
     probe::report_chasm(migration, report).await?;
+    settings::check_export(migration, report).await?;
     if report.problem_count > 0 && !concessions.leave_refused {
         return Ok(None);
     }
     // A refusal here spares the source its seal. Workflows and activities can still start until then.
-    settings::obstacle_to_export(migration).await?.map_or(Ok(()), |obstacle| Err(anyhow!(obstacle)))?;
     refuse_overlap(overlapping, concessions)?;
     refuse_restart(running_activity.as_deref(), concessions)?;
     crate::dropped::report(migration, &Default::default(), &Default::default(), report).await?;
