@@ -62,11 +62,13 @@ class Overtaken(Relay):
         return answer
 
 
-class SlowToCount(Relay):
-    """Lets the schedule take an action while a command counts its times."""
+class Slow(Relay):
+    def __init__(self, temporal, method, delay):
+        super().__init__(temporal)
+        self.method, self.delay = method, delay
 
     def relay(self, path, request, call):
-        time.sleep(EVERY.seconds / 3 * path.endswith("ListScheduleMatchingTimes"))
+        time.sleep(self.delay.total_seconds() * path.endswith(self.method))
         return super().relay(path, request, call)
 
 
@@ -441,13 +443,22 @@ async def a_delayed_resumption_keeps_to_a_limit(case):
     assert described.info.num_actions + described.schedule.state.remaining_actions == 1000
 
 
-async def the_count_of_missed_times_outlasts_actions_on_a_slow_server(case):
+async def resume_slowly(case, method, delay, code):
     await case.pause(limit=1000)
     async with case.killed(UNDO, "PatchSchedule", FIRST_PATCH):
         await asyncio.sleep(EVERY.seconds)
-    with SlowToCount(case.source) as relay:
-        await Commands(case.target, relay, case.namespace, TRUST).run(*UNDO)
+    with Slow(case.source, method, delay) as relay:
+        return await Commands(case.target, relay, case.namespace, TRUST).run(*UNDO, code=code)
+
+
+async def the_count_of_missed_times_outlasts_actions_on_a_slow_server(case):
+    await resume_slowly(case, "ListScheduleMatchingTimes", EVERY / 3, code=0)
     await case.assert_each_time_has_run_once()
+
+
+async def times_are_named_if_actions_overtake_every_update(case):
+    assert "takes actions faster" in await resume_slowly(case, "UpdateSchedule", 1.5 * EVERY, code=1)
+    await case.commands.run(*UNDO, ACKNOWLEDGE)
 
 
 async def a_delayed_resumption_on_everstep_skips_no_time(case):
@@ -1072,6 +1083,7 @@ async def so_is_one_whose_pause_a_user_has_ended(case):
 async def verify_names_one_after_an_export(case):
     await interrupt_export(case, FIRST_PATCH)
     await write_the_note_back_after(case, ["export finish"])
+    assert OUTDATED in str(await case.commands.run("export verify", "--allow-uncertain"))
     await case.schedule.unpause()
     assert OUTDATED in str(await case.commands.run("export verify", code=1))
 
@@ -1228,6 +1240,7 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         an_undo_that_may_not_write_awaits_a_pause_within_its_deadline,
         a_delayed_resumption_keeps_to_a_limit,
         the_count_of_missed_times_outlasts_actions_on_a_slow_server,
+        times_are_named_if_actions_overtake_every_update,
         a_request_that_comes_after_the_next_command_repeats_no_time,
         no_command_goes_on_while_a_request_may_arrive,
         a_finish_hands_nothing_over_after_an_unanswered_request,

@@ -79,7 +79,7 @@ pub async fn since(
         uncertain::name(
             server,
             format!(
-                "the schedule {id:?} may skip a time around {after}, because a user has {CHANGED} since: {BACKFILL}"
+                "the schedule {id:?} may skip times from {after} on, because a user has {CHANGED} since: {BACKFILL}"
             ),
         )
         .await?;

@@ -14,7 +14,7 @@ use crate::{rfc3339, time_of, uncertain};
 pub fn finding(id: &str, after: i64) -> String {
     format!(
         "an update has written an outdated note of the migration to the schedule {id:?}, which may skip times from {} on: see that \
-         it is paused or not as its users want, and {BACKFILL}",
+         its pause and its limit are as its users want, and {BACKFILL}",
         rfc3339(after)
     )
 }

@@ -22,7 +22,10 @@ use super::{
     Span, Timing, LAG_MAX, STEPS_MAX,
 };
 use crate::server::{Failed, Server};
-use crate::{now, uncertain};
+use crate::{now, rfc3339, uncertain};
+
+/// Maximum attempts to lower the limit of a running schedule. None succeeds if a request takes longer than its interval.
+const DEDUCTIONS_MAX: usize = 8;
 
 pub(super) async fn resume(server: &Server, id: &str) -> anyhow::Result<()> {
     if server.has(Rule::SuspendedSchedules) {
@@ -55,7 +58,7 @@ pub(super) async fn resume(server: &Server, id: &str) -> anyhow::Result<()> {
         )).await?;
     }
     // In Temporal 1.31, that scheduler takes no time after an unpause until it is updated.
-    let (mut updated, mut needs_update) = (None, is_chasm);
+    let (mut updated, mut needs_update, mut deductions) = (None, is_chasm, 0);
     for _ in 0..STEPS_MAX {
         let Some(schedule) = outdated_note::remove(server, id, latest).await? else { return Ok(()) };
         // The CHASM scheduler takes every patch for an update.
@@ -75,7 +78,11 @@ pub(super) async fn resume(server: &Server, id: &str) -> anyhow::Result<()> {
                 change::update(server, id, &schedule, schedule.stored.clone()).await?
             }
             (None, Some(after)) => {
-                let (span, left) = missed::since(server, id, &schedule, after).await?.unzip();
+                let (mut span, left) = missed::since(server, id, &schedule, after).await?.unzip();
+                deductions += usize::from(schedule.stored.limited_actions && schedule.counted_until.is_none());
+                if let Some(span) = span.take_if(|_| deductions > DEDUCTIONS_MAX && schedule.counted_until.is_none()) {
+                    name_overtaken_deduction(server, id, span).await?;
+                }
                 make_up(server, id, &schedule, Vec::from_iter(span), left.unwrap_or_default(), None).await?
             }
         };
@@ -97,6 +104,17 @@ async fn name_crossed_update(server: &Server, id: &str, schedule: &Schedule, has
     } else {
         return Ok(());
     };
+    uncertain::name(server, finding).await
+}
+
+async fn name_overtaken_deduction(server: &Server, id: &str, (after, until): Span) -> anyhow::Result<()> {
+    let finding = format!(
+        "the schedule {id:?} skips the times from {} to {}, because it takes actions faster than {server} lets its limit be lowered \
+         for them: {}",
+        rfc3339(after),
+        rfc3339(until),
+        missed::BACKFILL
+    );
     uncertain::name(server, finding).await
 }
 

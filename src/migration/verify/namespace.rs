@@ -10,7 +10,7 @@ use super::{retention, Phase, DELETED};
 use crate::report::{Problem, Report};
 use crate::schedules::{self, given_up, Schedule};
 use crate::settings::{self, Names};
-use crate::{endpoints, fence, owner, time_of, to_temporal, uncertain, Migration};
+use crate::{endpoints, fence, owner, time_of, to_temporal, uncertain, Migration, Server};
 
 /// Reports a source that is closed before the end of `finish`, or open after the hand-over.
 pub async fn check_owner(migration: &Migration, phase: Phase, report: &mut Report) -> anyhow::Result<()> {
@@ -144,9 +144,10 @@ async fn compare_schedules(
             continue;
         };
         met.add_queue(original.task_queue());
-        if let Some(copy) = &copy {
-            schedules::outdated_note::find(target, &id, copy).await?.inspect(|it| report.uncertain(because(it)));
-        }
+        let unresumed = match &copy {
+            Some(copy) => unresumed(target, &id, copy, phase, report).await?,
+            None => None,
+        };
         let last_change = |of: &schedules::Schedule| time_of(of.info().create_time).max(time_of(of.info().update_time));
         // The last pass may have copied a change from after the beginning of `finish`.
         let changed = Some(last_change(&original))
@@ -167,12 +168,7 @@ async fn compare_schedules(
             {
                 report.problem(because("it was updated at the source after the hand-over"));
             }
-            Some(copy) if phase != Phase::Copying && copy.pause.is_some() && !copy.state().paused => {
-                report.problem(because("the migration has left it paused at the target"));
-            }
-            Some(copy) if copy.is_resuming() => {
-                report.problem(because("the migration has not made up for all its times at the target"));
-            }
+            Some(_) if unresumed.is_some() => report.problem(because(unresumed.unwrap_or_default())),
             Some(_) if given_up.contains(&id) => report.problem(given_up::problem(&id)),
             Some(_) if matches!(phase, Phase::Finished(cut) if schedules::has_late_actions(source, &id, &original, cut).await?) =>
             {
@@ -197,6 +193,23 @@ async fn compare_schedules(
         }
     }
     Ok(())
+}
+
+/// Returns what a migration has yet to do to the target's schedule. A note that an update has written back is only uncertain.
+async fn unresumed(
+    target: &Server,
+    id: &str,
+    copy: &Schedule,
+    phase: Phase,
+    report: &mut Report,
+) -> anyhow::Result<Option<&'static str>> {
+    if let Some(finding) = schedules::outdated_note::find(target, id, copy).await? {
+        report.uncertain(Problem::new("schedule", id, finding));
+        return Ok(None);
+    } else if phase != Phase::Copying && copy.pause.is_some() && !copy.state().paused {
+        return Ok(Some("the migration has left it paused at the target"));
+    }
+    Ok(copy.is_resuming().then_some("the migration has not made up for all its times at the target"))
 }
 
 /// Returns the parts of a schedule that decide when it starts what.
