@@ -11,6 +11,7 @@ use std::time::Duration;
 use everstep_base::config::Backup;
 use everstep_base::{boxed, periodic};
 use everstep_cluster::{ReadOnly, Server, SYSTEM_SHARD};
+use everstep_objectstore::KeyError;
 use parking_lot::Mutex;
 use proto::everstep::admin::v1::BackupStatus;
 use statemachine::time::SECOND;
@@ -48,13 +49,20 @@ enum Part {
     Listings,
 }
 
+struct Failure {
+    error: String,
+    logged: Instant,
+    /// The keys do not open an object, so a restore may fail whatever the listing shows.
+    is_of_keys: bool,
+}
+
 struct Archiver {
     settings: Backup,
     storage: Arc<Storage>,
     source: Source,
     server: Arc<Server>,
-    /// For each failing `Part`: its latest error, and when its failure was last logged.
-    failures: Mutex<[Option<(String, Instant)>; 3]>,
+    /// The latest failure of each `Part` that fails.
+    failures: Mutex<[Option<Failure>; 3]>,
     needs_snapshots: Notify,
     /// When the next storage listing is due. Locked while snapshots are copied, because a concurrent listing would miss
     /// their newest files.
@@ -232,7 +240,7 @@ impl Archiver {
                 status.error = UNCHECKED_BASE.into();
             }
             status.splits = copies.known().splits_copied as u32;
-            let is_readable = copies.has_own_data_keys();
+            let is_readable = !self.failures.lock().iter().flatten().any(|failure| failure.is_of_keys);
             let stored = &copies.known().stored;
             status.time = stored.latest().filter(|_| is_readable).unwrap_or_default();
             status.copied =
@@ -252,14 +260,15 @@ impl Archiver {
             Ok(()) => {}
             Err(error) => {
                 metrics::counter!("everstep_backup_failures").increment(1);
-                let error = format!("{error:#}");
-                let logged = before.map(|(_, logged)| logged).filter(|logged| logged.elapsed() < LOG_AGAIN_AFTER);
+                let (is_of_keys, error) = (error.is::<KeyError>(), format!("{error:#}"));
+                let logged = before.map(|it| it.logged).filter(|logged| logged.elapsed() < LOG_AGAIN_AFTER);
                 if logged.is_none() {
                     tracing::error!(?part, error, "cannot update the backup; trying again");
                 }
-                failures[part as usize] = Some((error, logged.unwrap_or_else(Instant::now)));
+                failures[part as usize] =
+                    Some(Failure { error, logged: logged.unwrap_or_else(Instant::now), is_of_keys });
             }
         }
-        failures.iter().flatten().next().map(|(error, _)| error.clone()).unwrap_or_default()
+        failures.iter().flatten().next().map(|failure| failure.error.clone()).unwrap_or_default()
     }
 }

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use chrono::{DateTime, Utc};
 use everstep_base::blocking;
 use everstep_base::rate_limit::Pacer;
 use everstep_objectstore::Damaged;
@@ -17,7 +18,7 @@ use tokio::time::Instant;
 use super::objects::{file_path, LogName};
 use super::{log_segment, Storage};
 
-/// How long a snapshot file that was found intact is trusted without being read again.
+/// How long a snapshot file that was found intact is trusted without being read again, unless it is rewritten.
 const TRUSTED_FOR: Duration = Duration::from_secs(24 * 3600);
 
 /// Returns a log segment's entries, or `None` if the segment is missing or damaged.
@@ -59,11 +60,29 @@ pub(super) async fn read_file(
 pub(super) struct FileChecks {
     pacer: Pacer,
     intact: BTreeMap<String, Instant>,
+    /// For each shard's folder, the modification times of its files at the latest listing.
+    modified: BTreeMap<String, BTreeMap<String, DateTime<Utc>>>,
 }
 
 impl FileChecks {
     pub(super) fn new(bytes_per_second: u64) -> Self {
-        Self { pacer: Pacer::per_second(bytes_per_second.max(1) as f64), intact: BTreeMap::new() }
+        Self {
+            pacer: Pacer::per_second(bytes_per_second.max(1) as f64),
+            intact: BTreeMap::new(),
+            modified: BTreeMap::new(),
+        }
+    }
+
+    /// Ends the trust in a shard's files that were written since the previous call.
+    pub(super) async fn forget_rewritten(&mut self, storage: &Storage, folder: &str) -> anyhow::Result<()> {
+        let files = storage.list(&format!("{folder}/files")).await?.into_iter();
+        let now = BTreeMap::from_iter(files.map(|file| (format!("{folder}/files/{}", file.name), file.modified)));
+        let before = self.modified.entry(folder.into()).or_default();
+        for path in now.keys().chain(before.keys()).filter(|path| before.get(*path) != now.get(*path)) {
+            self.intact.remove(path);
+        }
+        *before = now;
+        Ok(())
     }
 
     /// Returns the paths of a snapshot's files that are missing or damaged.

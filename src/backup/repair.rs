@@ -71,7 +71,7 @@ impl Copies {
     /// briefly, so this looks once at each folder that appears.
     pub(super) async fn require_own_data_keys(&self) -> anyhow::Result<()> {
         let generation = self.known().generation;
-        if self.has_own_data_keys() {
+        if self.storage.keys().is_empty() || generation == self.known().generation_with_own_keys {
             return Ok(());
         }
         let shards = self.known().stored.shards.len();
@@ -88,11 +88,6 @@ impl Copies {
         Ok(())
     }
 
-    pub(super) fn has_own_data_keys(&self) -> bool {
-        let known = self.known();
-        self.storage.keys().is_empty() || known.generation == known.generation_with_own_keys
-    }
-
     /// Returns whether the storage still has the backup's oldest and newest objects, `cluster.json` and `progress.json`. If not, it may
     /// have lost everything, or have been replaced by an older copy.
     pub(super) async fn is_still_stored(&self) -> anyhow::Result<bool> {
@@ -107,7 +102,10 @@ impl Copies {
     pub(super) async fn check_newest_snapshot(&self, shard: usize) -> anyhow::Result<()> {
         let newest = self.known().stored.shards[shard].snapshots.values().rev().flatten().next().cloned();
         let Some(manifest) = newest else { return Ok(()) };
-        let damaged = self.checks.lock().await.damaged(&self.storage, &self.folder(shard), &manifest).await?;
+        let (folder, mut checks) = (self.folder(shard), self.checks.lock().await);
+        checks.forget_rewritten(&self.storage, &folder).await?;
+        let damaged = checks.damaged(&self.storage, &folder, &manifest).await?;
+        drop(checks);
         for path in damaged {
             tracing::error!(shard, path, "a file of the backup is lost or damaged; copying a snapshot again");
             self.delete(shard, &path).await?;

@@ -195,6 +195,27 @@ async fn a_damaged_snapshot_is_replaced_although_an_older_one_can_stand_in() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_file_that_is_damaged_after_its_check_is_copied_again() {
+    let site = site(|config| config.backup.snapshot_every = Duration::from_secs(1)).await;
+    let shard = entries(&site.storage()).remove(0).join("0");
+    // The system shard is idle, so its snapshot stays the newest while later rounds check it.
+    for name in ["first", "second"] {
+        let before = entries(&shard.with_file_name("1/snapshots"));
+        site.fill(name, 1).await;
+        until("a later round", || entries(&shard.with_file_name("1/snapshots")) != before).await;
+    }
+    for file in entries(&shard.join("files")) {
+        let size = fs_err::read(&file).expect("read").len();
+        fs_err::write(file, vec![1; size]).expect("written");
+    }
+    let deadline = soon();
+    while !site.backup(&["restore", "--config", &site.write_config(&now().to_string()).1]).is_ok {
+        assert!(tokio::time::Instant::now() < deadline, "the backup stays broken");
+    }
+    site.node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_lost_log_segment_is_noticed_long_before_the_next_snapshot_is_due() {
     let site = site(|_| {}).await;
     for name in ["lost", "later"] {
