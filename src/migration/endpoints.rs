@@ -3,6 +3,7 @@
 use proto::temporal::api::enums::v1::TaskQueueType;
 use proto::temporal::api::nexus::v1::{endpoint_target::Variant, EndpointSpec};
 use proto::temporal::api::operatorservice::v1 as operator;
+use statemachine::Rule;
 
 use super::report::{Problem, Report};
 use super::server::{Failed, Server};
@@ -51,7 +52,7 @@ async fn movable(source: &Server, report: &mut Report) -> anyhow::Result<Vec<End
 /// Names the endpoints that lead to a sealed namespace. A server keeps no trace of the requests that handlers have, and does not
 /// list a worker that is shutting down.
 pub async fn refused_answers(source: &Server) -> Result<Vec<Problem>, Failed> {
-    let is_own = |spec: &EndpointSpec| matches!(destination(spec), Some(Variant::Worker(to)) if to.namespace == source.namespace);
+    let is_own = |spec: &EndpointSpec| own_queue(source, spec).is_some();
     let reason = "the seal may have refused answers of its handlers, whose requests are then repeated with the same id";
     Ok(list(source)
         .await?
@@ -60,6 +61,18 @@ pub async fn refused_answers(source: &Server) -> Result<Vec<Problem>, Failed> {
         .filter(is_own)
         .map(|spec| Problem::new(KIND, &spec.name, reason))
         .collect())
+}
+
+/// Returns the namespace's task queues that endpoints lead to.
+pub async fn queues(source: &Server) -> Result<Vec<String>, Failed> {
+    Ok(list(source).await?.iter().flatten().filter_map(|spec| own_queue(source, spec).cloned()).collect())
+}
+
+fn own_queue<'s>(source: &Server, spec: &'s EndpointSpec) -> Option<&'s String> {
+    match destination(spec)? {
+        Variant::Worker(to) if to.namespace == source.namespace => Some(&to.task_queue),
+        _ => None,
+    }
 }
 
 fn destination(spec: &EndpointSpec) -> Option<&Variant> {
@@ -72,11 +85,13 @@ pub async fn check(migration: &Migration, report: &mut Report) -> anyhow::Result
     let present = if wanted.is_empty() { None } else { list(&migration.target).await? }.unwrap_or_default();
     let mut lacking = Vec::new();
     for spec in wanted {
-        if let Some(Variant::Worker(to)) = destination(&spec).filter(|_| !migration.source.is_everstep()) {
-            let config = describe_queue(&migration.source, &to.task_queue, TaskQueueType::Nexus).await?.config;
+        // Version 0.3.0 tells no data format, and so has no rule.
+        let lacks_limits = migration.target.is_everstep() && !migration.target.has(Rule::Nexus);
+        if let Some(queue) = own_queue(&migration.source, &spec).filter(|_| lacks_limits) {
+            let config = describe_queue(&migration.source, queue, TaskQueueType::Nexus).await?.config;
             if config.is_some_and(|config| config != Default::default()) {
-                let reason = "Everstep has no limits for Nexus task queues";
-                report.problem_once(Problem::new("task queue", &to.task_queue, reason));
+                let reason = "the target's version has no limits for Nexus task queues";
+                report.problem_once(Problem::new("task queue", queue, reason));
             }
         }
         match present.iter().find(|present| present.name == spec.name) {

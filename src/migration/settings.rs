@@ -22,6 +22,7 @@ use super::{fence, Migration};
 
 /// Maximum number of task queues and of search attributes that are remembered. Some SDKs make a queue for each worker.
 const NAMES_MAX: usize = 10_000;
+const QUEUE_TYPES: [TaskQueueType; 3] = [TaskQueueType::Workflow, TaskQueueType::Activity, TaskQueueType::Nexus];
 
 /// Names that were met in runs. No RPC lists task queues, and Temporal Cloud lists no search attributes.
 #[derive(Default)]
@@ -146,6 +147,8 @@ async fn find_queues(migration: &Migration, met: &mut Names) -> Result<bool, Fai
     let Migration { source, target, .. } = migration;
     if source.is_everstep() && target.is_everstep() {
         met.queues.clear();
+    } else {
+        met.queues.extend(crate::endpoints::queues(source).await?);
     }
     let are_all = met.queues.len() < NAMES_MAX;
     for server in [source, target].into_iter().filter(|server| server.is_everstep()) {
@@ -170,7 +173,7 @@ pub fn require_consent(server: &Server) -> Result<(), NoConsent> {
 pub async fn check_export(Migration { source, target, .. }: &Migration, report: &mut Report) -> Result<(), Failed> {
     let Err(why) = require_consent(target) else { return Ok(()) };
     for name in source.configured_queues().await? {
-        for kind in [TaskQueueType::Workflow, TaskQueueType::Activity] {
+        for kind in QUEUE_TYPES {
             if limits(source, &name, kind).await? != Limits::default() {
                 report.problem_once(Problem::new("task queue", &name, why.to_string()));
             }
@@ -185,9 +188,11 @@ pub async fn copy_queue_settings(migration: &Migration, mut met: Names, report: 
         report.note(format!("only the settings of the first {NAMES_MAX} task queues were copied"));
     }
     let copied = futures::stream::iter(&met.queues).map(|name| async move {
-        let of_workflows = copy_queue(migration, name, TaskQueueType::Workflow).await?;
-        let of_activities = copy_queue(migration, name, TaskQueueType::Activity).await?;
-        Ok::<_, Failed>((name, of_workflows.or(of_activities).or(crate::concurrency::copy(migration, name).await?)))
+        let mut refusal = None;
+        for kind in QUEUE_TYPES {
+            refusal = refusal.or(copy_queue(migration, name, kind).await?);
+        }
+        Ok::<_, Failed>((name, refusal.or(crate::concurrency::copy(migration, name).await?)))
     });
     let mut copied = copied.buffer_unordered(super::runs::CONCURRENCY);
     while let Some((name, refusal)) = copied.try_next().await? {
@@ -248,7 +253,7 @@ pub async fn queues_with_other_limits(
     }
     let compared = futures::stream::iter(met.queues).map(|name| async move {
         let mut differs = crate::concurrency::differs(migration, &name).await?;
-        for kind in [TaskQueueType::Workflow, TaskQueueType::Activity] {
+        for kind in QUEUE_TYPES {
             differs |= limits(source, &name, kind).await? != limits(target, &name, kind).await?;
         }
         Ok(differs.then_some(name))

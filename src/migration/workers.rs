@@ -74,12 +74,14 @@ pub struct Watch<'s> {
     queried: BTreeSet<String>,
     /// The activity task queues that give out no more tasks.
     closed: BTreeSet<String>,
+    /// Those that it could not close. The operator vouches for their workers.
+    unclosed: BTreeSet<String>,
 }
 
 impl<'s> Watch<'s> {
     pub fn new(server: &'s Server, began: i64, concessions: Concessions) -> Self {
-        let (watched, gone, queried, closed) = Default::default();
-        Self { server, began, concessions, watched, gone, queried, closed }
+        let (watched, gone, queried, closed, unclosed) = Default::default();
+        Self { server, began, concessions, watched, gone, queried, closed, unclosed }
     }
 
     /// Adds queues to the watch, and fails if a worker shows itself within seconds. Returns those that may still be there.
@@ -151,7 +153,9 @@ impl<'s> Watch<'s> {
             if is_withheld || why.is::<MayArrive>() || why.is::<fence::NotShown>() {
                 return Err(why);
             }
-            return self.require_word(&open, why).map(|()| false);
+            self.require_word(&open, why)?;
+            self.unclosed.extend(open);
+            return Ok(false);
         }
         eprintln!(
             "closed the task queues of pending activities; if this command is interrupted, run it again, or `undo`"
@@ -197,11 +201,14 @@ impl<'s> Watch<'s> {
     }
 
     pub fn note_closed(&self, report: &mut Report) {
-        if let Some(first) = self.closed.first() {
-            let server = self.server;
-            report.note(format!(
-                "the task queues of pending activities, such as {first:?}, now have a rate limit of 0 at {server}"
-            ));
+        let open = &self.unclosed - &self.closed;
+        for (queues, state) in [(&self.closed, "now have a rate limit of 0"), (&open, "can still give them out")] {
+            if let Some(first) = queues.first() {
+                let (count, server) = (queues.len(), self.server);
+                report.note(format!(
+                    "{count} of the task queues of pending activities, such as {first:?}, {state} at {server}"
+                ));
+            }
         }
     }
 

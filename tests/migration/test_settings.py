@@ -58,8 +58,8 @@ async def move_in(temporal, cluster):
     commands = Commands(cluster, temporal, "coming")
     for step in ("check", "copy", "verify"):
         problems = json.dumps((await commands.run(f"import {step}", code=1))["problems"])
-        assert "another destination" in problems and "no limits for Nexus" in problems
-        assert "memo" not in problems
+        assert "another destination" in problems and "memo" not in problems
+    assert limit(cluster, "coming", "handlers", "nexus")["requestsPerSecond"] == 7
     assert limit(cluster, "coming", "nights")["requestsPerSecond"] == 7
     target = await Client.connect(cluster.address, namespace="coming")
     assert await (await target.get_workflow_handle("memo").describe()).memo() == {"kept": None}
@@ -72,6 +72,7 @@ async def move_in(temporal, cluster):
 
 async def move_out(temporal, cluster):
     set_limit(cluster, "leaving", "idle")
+    set_limit(cluster, "leaving", "others", "nexus")
     commands = Commands(cluster, temporal, "leaving")
     assert "another destination" in json.dumps(await commands.run("export finish", code=1))
     cluster.cli("schedule create -n leaving -s exclusive --interval 3000d --type Open --task-queue q")
@@ -89,8 +90,9 @@ async def move_out(temporal, cluster):
         report = await Commands(cluster, relay, "leaving").run("export finish", "--overlap-schedules", code=1)
     assert "its limits cannot be set" in json.dumps(report["problems"])
     await commands.run("export finish", "--overlap-schedules")
-    assert limit(temporal, "leaving", "idle")["requestsPerSecond"] == 7
     assert (await commands.run("export verify", "--allow-uncertain"))["problem_count"] == 1, "the endpoint's handlers"
+    for queue, kind in (("idle", "activity"), ("others", "nexus")):
+        assert limit(temporal, "leaving", queue, kind)["requestsPerSecond"] == 7
     temporal.cli("operator nexus endpoint delete --name pay")
     set_limit(temporal, "leaving", "nights")
     problems = json.dumps(await commands.run("export verify", code=1))

@@ -84,6 +84,7 @@ pub async fn finish(migration: &Arc<Migration>, concessions: Concessions) -> any
         report.problem(given_up::problem(&id));
     }
     export_all_runs(migration, &created, cut, concessions, &mut report).await?;
+    standalone::report_unmoved(&migration.source, &mut report).await?;
     deployments::export(migration, &mut report).await?;
     endpoints::copy(migration, &mut report).await?;
     let resumed = export_queues_and_schedules(migration, &turn, &mut report).await?;

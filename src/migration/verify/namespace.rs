@@ -38,6 +38,10 @@ pub async fn check_owner(migration: &Migration, phase: Phase, report: &mut Repor
         }
     } else if target.is_everstep() && owner::may_serve_elsewhere(migration, own).await? {
         report.problem(of_namespace(crate::to_everstep::LOST_HAND_OVER));
+    } else if matches!(phase, Phase::Cut(_)) {
+        report.problem(of_namespace(
+            "`finish` has begun the hand-over, but not ended: run it again before you start workers",
+        ));
     } else if owner::successor(source).await? == Some(own) {
         report.problem(of_namespace(
             "`finish` has begun, but not ended, so neither side may serve: run `undo`, or `finish` again unless an `undo` has begun",
