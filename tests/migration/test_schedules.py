@@ -616,7 +616,7 @@ async def undo_names_a_limit_that_was_lowered_for_nothing(case):
     await case.pause(limit=1000)
     async with case.killed(UNDO, "UpdateSchedule"):
         pass
-    assert "its limit was lowered" in await take_over(case, UNDO)
+    assert "its limit may have been lowered" in await take_over(case, UNDO)
 
 
 async def but_not_one_whose_update_an_unpause_has_overtaken(case):
@@ -625,7 +625,7 @@ async def but_not_one_whose_update_an_unpause_has_overtaken(case):
         await case.schedule.unpause()
         relay.is_released.set()
         errors = (await undo.communicate())[1]
-    assert b"skips the times from" in errors and b"its limit was lowered" not in errors
+    assert b"skips the times from" in errors and b"its limit may have been lowered" not in errors
 
 
 async def cross_the_backfill(case, toggle):
@@ -1080,6 +1080,15 @@ async def so_is_one_whose_pause_a_user_has_ended(case):
     await a_stale_update_is_named_and_repeats_no_time(case, is_unpaused=True)
 
 
+async def so_is_one_that_brings_only_the_limit_back(case):
+    await case.pause(limit=1000)
+    stale = (await case.schedule.describe()).schedule
+    await case.commands.run(*UNDO)
+    stale.state.paused = False
+    await case.schedule.update(lambda _: sdk.ScheduleUpdate(stale))
+    assert OUTDATED in await case.commands.run(*UNDO, "--force", code=1)
+
+
 async def verify_names_one_after_an_export(case):
     await interrupt_export(case, FIRST_PATCH)
     await write_the_note_back_after(case, ["export finish"])
@@ -1283,6 +1292,7 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         a_new_limit_during_the_pause_stops_finish,
         a_stale_update_is_named_and_repeats_no_time,
         so_is_one_whose_pause_a_user_has_ended,
+        so_is_one_that_brings_only_the_limit_back,
         a_backfill_in_progress_is_refused,
         a_users_pause_that_crosses_finish_moves_along,
         a_users_pause_that_crosses_a_killed_undo_is_repeated,

@@ -40,6 +40,12 @@ impl Steps {
         (Self { pause, resumed_after, counted_until, timing }, own)
     }
 
+    /// Returns the steps in a note even if a user's update has ended or begun a pause with it.
+    pub fn in_note(notes: &str) -> Self {
+        let paused = Pause::parse(notes).is_some();
+        Self::parse(&ScheduleState { paused, notes: notes.into(), ..Default::default() }).0
+    }
+
     /// Returns the time after which the migration has yet to make up for the schedule's times.
     pub fn after(self) -> Option<i64> {
         self.pause.map(|pause| pause.taken_until).or(self.resumed_after)
@@ -77,6 +83,7 @@ mod tests {
             let stored = state(steps.pause.is_some(), &steps.note("ask Zoë"));
             assert_eq!(Steps::parse(&stored), (steps, state(false, "ask Zoë")));
             assert!(steps.note(&"é".repeat(1000)).len() <= NOTES_BYTES_MAX);
+            assert_eq!(Steps::in_note(&stored.notes), steps);
             let toggled_by_user = state(!stored.paused, &stored.notes);
             assert_eq!(Steps::parse(&toggled_by_user), (Steps::default(), toggled_by_user));
         }

@@ -229,9 +229,10 @@ impl Requests {
     /// handles an update after the patch of the same task.
     pub fn outdated_note(&self) -> Option<i64> {
         let (own, _) = self.last(Request::is_own_patch)?;
-        let step = |it: &Request| (it.steps().pause, it.steps().resumed_after);
+        let step = |it: Steps| (it.pause, it.resumed_after);
         let updates = self.0.iter().take_while(|it| it.task <= own.task).filter(|it| it.is_update && !it.is_own());
-        updates.filter(|it| step(it) != step(own)).filter_map(|it| it.steps().after()).min()
+        let written = updates.filter_map(|it| Some(Steps::in_note(&it.state.as_ref()?.notes)));
+        written.filter(|it| step(*it) != step(own.steps())).filter_map(Steps::after).min()
     }
 
     /// Returns since when only the migration has set the schedule's state.

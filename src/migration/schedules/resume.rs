@@ -96,8 +96,8 @@ async fn name_crossed_update(server: &Server, id: &str, schedule: &Schedule, has
     let is_counted = schedule.counted_until.is_some();
     let finding = if !is_counted && has_updated && schedule.pause.is_none() {
         format!(
-            "a user has changed the schedule {id:?} as it was resumed, so its missed times may ignore that change: if that was \
-             meant to pause it, see that it is paused"
+            "a user has changed the schedule {id:?} as it was resumed, so its missed times may ignore that change: see that its \
+             pause and its limit are as its users want"
         )
     } else if is_counted && Requests::read(server, id, 0).await?.is_some_and(|all| all.has_dropped_update()) {
         format!("{server} has dropped a user's update of the schedule {id:?} for this command's: repeat that update")

@@ -62,7 +62,7 @@ pub async fn name(server: &Server, id: &str, schedule: &Schedule, had_note: bool
     let had_actions = timing.is_none_or(|timing| timing.limit != Some(0));
     let skips = is_counted || is_changed || had_actions && has_missed;
     if skips {
-        let limit = if is_counted { ", although its limit was lowered for them" } else { "" };
+        let limit = if is_counted { ", and its limit may have been lowered for them" } else { "" };
         name_span(server, id, (after, until), limit).await?;
     }
     let has_passed_pause_on = |it: &Request| it.is_update && it.state.as_ref().is_some_and(|state| state.paused);
