@@ -94,9 +94,12 @@ async fn intact_snapshots_to_keep(
 ) -> anyhow::Result<Option<Vec<SnapshotName>>> {
     loop {
         let Some(moment) = first_moment(cluster, oldest) else { return Ok(None) };
-        let Some((bases, kept)) = cluster.bases(moment).zip(snapshots_to_keep(cluster, moment)) else {
+        let Some((bases, mut kept)) = cluster.bases(moment).zip(snapshots_to_keep(cluster, moment)) else {
             return Ok(None);
         };
+        for (kept, needed) in kept.iter_mut().zip(needed_with_lost_files(cluster, oldest).unwrap_or_default()) {
+            *kept = needed.min(*kept);
+        }
         if cluster.shards.iter().zip(&kept).all(|(objects, kept)| unused(objects, *kept, oldest).is_empty()) {
             return Ok(Some(kept));
         }
@@ -145,6 +148,15 @@ fn snapshots_to_keep(cluster: &StoredCluster, moment: i64) -> Option<Vec<Snapsho
         }
     }
     Some(kept)
+}
+
+/// Likewise for the retention period if no snapshot file were lost, because somebody may put it back.
+fn needed_with_lost_files(cluster: &StoredCluster, oldest: i64) -> Option<Vec<SnapshotName>> {
+    let mut whole = cluster.clone();
+    for ShardObjects { snapshots, files, .. } in &mut whole.shards {
+        files.extend(snapshots.values().flatten().flat_map(|all| &all.files).map(|file| (file_path(file), file.size)));
+    }
+    snapshots_to_keep(&whole, first_moment(&whole, oldest)?)
 }
 
 /// Returns the paths of the objects that precede the snapshot `kept`, except log segments within the retention period.

@@ -141,12 +141,14 @@ impl Copies {
         objects.log.keys().filter(|segment| segment.last > snapshot).copied().collect()
     }
 
-    /// Deletes the manifests of snapshots that can never be restored again.
+    /// Deletes the manifests of incomplete snapshots for which an older one can stand in. Any other shows that moments are lost, and
+    /// brings them back if somebody has a copy of its files.
     pub(super) async fn delete_incomplete_snapshots(&self, shard: usize) -> anyhow::Result<()> {
         let incomplete: Vec<_> = {
-            let objects = &self.known().stored.shards[shard];
-            let complete: Vec<_> = objects.complete_snapshots().map(|(snapshot, _)| snapshot).collect();
-            objects.snapshots.keys().filter(|snapshot| !complete.contains(snapshot)).copied().collect()
+            let stored = &self.known().stored;
+            let complete: Vec<_> = stored.shards[shard].complete_snapshots().map(|(snapshot, _)| snapshot).collect();
+            let incomplete = stored.shards[shard].snapshots.keys().filter(|snapshot| !complete.contains(snapshot));
+            incomplete.filter(|snapshot| !stored.snapshots_for(shard, snapshot.time).is_empty()).copied().collect()
         };
         for snapshot in incomplete {
             tracing::error!(shard, path = snapshot.path(), "removing a snapshot from the backup that has lost a part");

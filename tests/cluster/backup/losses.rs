@@ -99,6 +99,28 @@ async fn verify_fails_for_each_loss_until_the_next_backup_repairs_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn moments_are_reported_as_lost_until_their_files_are_put_back() {
+    let site = copied().await;
+    let beginning = || {
+        let verified = site.backup(&["verify"]);
+        let ranges = verified.text.split_once("can be restored: ").map(|(_, ranges)| ranges);
+        ranges.filter(|_| verified.is_ok).and_then(|it| it.split(" to ").next()).map(String::from)
+    };
+    let (before, (_, copy)) = (beginning().expect("it is whole"), duplicate(&site, "copy"));
+    let folder = entries(&site.storage()).remove(0).join("2/files");
+    remove(&folder);
+    site.fill("later", 20).await;
+    site.create();
+    assert!(site.backup(&["prune", "--keep", "1h"]).is_ok);
+    assert_eq!(beginning(), None);
+    for file in entries(&copy.join("2/files")) {
+        fs_err::copy(&file, folder.join(file.file_name().expect("it has one"))).expect("copied");
+    }
+    assert_eq!(beginning(), Some(before));
+    site.node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_restore_skips_a_damaged_snapshot_but_never_silently_picks_an_earlier_time() {
     let site = copied().await;
     let (storage, top) = duplicate(&site, "damaged");
