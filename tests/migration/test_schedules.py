@@ -1089,6 +1089,28 @@ async def so_is_one_that_brings_only_the_limit_back(case):
     assert OUTDATED in await case.commands.run(*UNDO, "--force", code=1)
 
 
+async def so_is_one_that_crosses_the_next_pause(case):
+    await case.pause()
+    stale = (await case.schedule.describe()).schedule
+    await case.commands.run(*UNDO)
+    async with case.stalled(FINISH, "PatchSchedule") as (relay, finish):
+        await case.schedule.update(lambda _: sdk.ScheduleUpdate(stale))
+        assert (await case.state()).paused
+        relay.is_released.set()
+        assert OUTDATED.encode() in (await finish.communicate())[1] and finish.returncode == 1
+    await case.commands.run(*FINISH, ACKNOWLEDGE)
+
+
+async def so_is_one_that_crosses_the_last_request_of_a_killed_undo(case):
+    await case.pause()
+    stale = (await case.schedule.describe()).schedule
+    async with case.killed(UNDO, "PatchSchedule", LAST_PATCH):
+        await case.schedule.update(lambda _: sdk.ScheduleUpdate(stale))
+        assert (await case.state()).paused
+    assert OUTDATED in await case.commands.run(*UNDO, code=1)
+    await case.commands.run(*UNDO, ACKNOWLEDGE)
+
+
 async def verify_names_one_after_an_export(case):
     await interrupt_export(case, FIRST_PATCH)
     await write_the_note_back_after(case, ["export finish"])
@@ -1292,6 +1314,8 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         a_new_limit_during_the_pause_stops_finish,
         a_stale_update_is_named_and_repeats_no_time,
         so_is_one_whose_pause_a_user_has_ended,
+        so_is_one_that_crosses_the_next_pause,
+        so_is_one_that_crosses_the_last_request_of_a_killed_undo,
         so_is_one_that_brings_only_the_limit_back,
         a_backfill_in_progress_is_refused,
         a_users_pause_that_crosses_finish_moves_along,

@@ -74,6 +74,10 @@ async def move_out(temporal, cluster):
     set_limit(cluster, "leaving", "idle")
     set_limit(cluster, "leaving", "others", "nexus")
     commands = Commands(cluster, temporal, "leaving")
+    careful = Commands(cluster, temporal, "leaving", without=REPLACE_LIMITS)
+    for step in ("check", "finish"):
+        problems = json.dumps((await careful.run(f"export {step}", code=1))["problems"])
+        assert REPLACE_LIMITS in problems and "another destination" in problems
     assert "another destination" in json.dumps(await commands.run("export finish", code=1))
     cluster.cli("schedule create -n leaving -s exclusive --interval 3000d --type Open --task-queue q")
     cluster.cli("schedule trigger -n leaving -s exclusive")
@@ -83,9 +87,6 @@ async def move_out(temporal, cluster):
     cluster.concurrency("set -n leaving -t q --workflow-type Open --per-key 1")
     assert "Temporal has no such limit" in " ".join((await commands.run("export check"))["notes"])
     assert "--overlap-schedules" in await commands.run("export finish", "--acknowledge-uncertain", code=1)
-    careful = Commands(cluster, temporal, "leaving", without=REPLACE_LIMITS)
-    for step in ("check", "finish"):
-        assert REPLACE_LIMITS in json.dumps((await careful.run(f"export {step}", code=1))["problems"])
     with Kept(temporal, "UpdateTaskQueueConfig", code=grpc.StatusCode.PERMISSION_DENIED) as relay:
         report = await Commands(cluster, relay, "leaving").run("export finish", "--overlap-schedules", code=1)
     assert "its limits cannot be set" in json.dumps(report["problems"])

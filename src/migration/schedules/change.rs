@@ -14,7 +14,7 @@ use proto::temporal::api::workflowservice::v1::{PatchScheduleRequest, UpdateSche
 use tokio::time::{sleep, Instant};
 
 use super::requests::Requests;
-use super::{describe, failed_since, Schedule};
+use super::{describe, failed_since, outdated_note, Schedule};
 use crate::condition::Condition;
 use crate::server::{Failed, Server};
 use crate::{time_of, uncertain};
@@ -67,6 +67,9 @@ async fn repeat_lost(
     mut read: Schedule,
     requests: &Requests,
 ) -> anyhow::Result<Option<Schedule>> {
+    if read.has_note() {
+        outdated_note::name_overwritten(server, id, requests).await?;
+    }
     if let Some((dropped, lost)) = requests.lost_patch() {
         name_repetition(server, id).await?;
         request(server, id, lost, &dropped.repeated_identity(), &dropped.time.to_string()).await?;

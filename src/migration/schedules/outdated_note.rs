@@ -11,22 +11,36 @@ use super::{change, Schedule, LAG_MAX};
 use crate::server::{Failed, Server};
 use crate::{rfc3339, time_of, uncertain};
 
-pub fn finding(id: &str, after: i64) -> String {
+fn finding(id: &str, after: i64) -> String {
     format!(
-        "an update has written an outdated note of the migration to the schedule {id:?}, which may skip times from {} on: see that \
-         its pause and its limit are as its users want, and {BACKFILL}",
+        "an update has written an outdated note of the migration to the schedule {id:?}, which may skip times from {} on, and \
+         may have an earlier limit back: see that its pause and its limit are as its users want, and {BACKFILL}",
         rfc3339(after)
     )
 }
 
-/// Returns the finding if a schedule has got such a note since the migration's latest patch.
+/// Returns the finding if a schedule has got such a note just before the migration's latest patch, or since.
 pub async fn find(server: &Server, id: &str, schedule: &Schedule) -> Result<Option<String>, Failed> {
-    let updated = time_of(schedule.info().update_time);
-    if updated <= schedule.steps().after().map_or(0, |after| after - LAG_MAX) {
-        return Ok(None);
+    Ok(find_in(id, &requests_if_updated(server, id, schedule).await?))
+}
+
+pub(super) fn find_in(id: &str, requests: &Requests) -> Option<String> {
+    requests.outdated_note().into_iter().chain(requests.overwritten_note()).min().map(|after| finding(id, after))
+}
+
+/// Names such a note if the migration's latest patch has replaced it.
+pub(super) async fn name_overwritten(server: &Server, id: &str, requests: &Requests) -> anyhow::Result<()> {
+    match requests.overwritten_note() {
+        Some(after) => uncertain::name(server, finding(id, after)).await,
+        None => Ok(()),
     }
-    let requests = Requests::until(server, id, Request::is_own_patch, Some(0)).await?.unwrap_or_default();
-    Ok(requests.outdated_note().map(|after| finding(id, after)))
+}
+
+async fn requests_if_updated(server: &Server, id: &str, schedule: &Schedule) -> Result<Requests, Failed> {
+    if time_of(schedule.info().update_time) <= schedule.steps().after().map_or(0, |after| after - LAG_MAX) {
+        return Ok(Requests::default());
+    }
+    Ok(Requests::until(server, id, Request::is_own_patch, Some(0)).await?.unwrap_or_default())
 }
 
 /// Names and removes a note that is outdated, and returns the schedule as it is then. It stays as the update has left it, because
@@ -36,8 +50,10 @@ pub async fn remove(server: &Server, id: &str, read: Option<Schedule>) -> anyhow
         Some(schedule) if schedule.has_note() => schedule,
         other => return Ok(other),
     };
-    let Some(finding) = find(server, id, &schedule).await? else { return Ok(Some(schedule)) };
-    uncertain::name(server, finding).await?;
+    let Some(after) = requests_if_updated(server, id, &schedule).await?.outdated_note() else {
+        return Ok(Some(schedule));
+    };
+    uncertain::name(server, finding(id, after)).await?;
     let note = Some(schedule.state().notes).filter(|note| !note.is_empty());
     let patch = match schedule.stored.paused {
         true => SchedulePatch { pause: note.unwrap_or("Paused by an update".into()), ..Default::default() },

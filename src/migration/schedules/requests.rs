@@ -11,6 +11,7 @@ use proto::temporal::api::schedule::v1::{Schedule as Definition, SchedulePatch, 
 use proto::temporal::api::workflowservice::v1::GetWorkflowExecutionHistoryReverseRequest;
 use proto::temporal::server::api::adminservice::v1::{FullUpdateRequest, StartScheduleArgs};
 use statemachine::text::truncate;
+use statemachine::time::SECOND;
 
 use super::note::Steps;
 use super::{scheduler, Span, Timing, LAG_MAX};
@@ -18,6 +19,8 @@ use crate::server::{Failed, Server};
 use crate::{now, time_of};
 
 const PAGE: i32 = 250;
+/// How long before a command's request a user's can arrive without the command seeing it.
+const CROSSING_MAX: i64 = 30 * SECOND;
 /// Leaves room below the 255 bytes that Temporal often allows.
 const IDENTITY_BYTES_MAX: usize = 200;
 
@@ -86,6 +89,10 @@ impl Request {
         self.state.as_ref().map(|state| Steps::parse(state).0).unwrap_or_default()
     }
 
+    fn steps_in_note(&self) -> Steps {
+        self.state.as_ref().map(|state| Steps::in_note(&state.notes)).unwrap_or_default()
+    }
+
     /// Returns whether it is the migration's, but pauses the schedule for a user or for a failure.
     pub fn is_repeated_pause(&self) -> bool {
         self.is_own() && !self.patch.pause.is_empty() && self.steps().pause.is_none()
@@ -111,8 +118,8 @@ impl Requests {
         Ok(all.add_run(server, id, String::new(), is_enough).await?.map(|_| all))
     }
 
-    /// Reads back to the latest request that is wanted: within the scheduler's latest run, or else back to a time. Returns `None` if
-    /// the history cannot be read that far.
+    /// Reads back to the latest request that is wanted: within the scheduler's latest run, or else back to a time. Includes those of
+    /// its run that may have crossed it. Returns `None` if the history cannot be read that far.
     pub async fn until(
         server: &Server,
         id: &str,
@@ -121,12 +128,15 @@ impl Requests {
     ) -> Result<Option<Self>, Failed> {
         let (mut all, mut run_id) = (Self::default(), String::new());
         for _ in 0..scheduler::RUNS_MAX {
-            match all
-                .add_run(server, id, run_id, |all, time| all.last(is_wanted).is_some() || Some(time) < back_to)
-                .await?
-            {
+            let is_enough = |all: &Self, time| match all.last(is_wanted) {
+                Some((wanted, _)) => time < wanted.time - CROSSING_MAX,
+                None => Some(time) < back_to,
+            };
+            match all.add_run(server, id, run_id, is_enough).await? {
                 None => break,
-                Some(earlier) if earlier.is_empty() || back_to.is_none() => return Ok(Some(all)),
+                Some(earlier) if earlier.is_empty() || back_to.is_none() || all.last(is_wanted).is_some() => {
+                    return Ok(Some(all))
+                }
                 Some(earlier) => run_id = earlier,
             }
         }
@@ -231,8 +241,16 @@ impl Requests {
         let (own, _) = self.last(Request::is_own_patch)?;
         let step = |it: Steps| (it.pause, it.resumed_after);
         let updates = self.0.iter().take_while(|it| it.task <= own.task).filter(|it| it.is_update && !it.is_own());
-        let written = updates.filter_map(|it| Some(Steps::in_note(&it.state.as_ref()?.notes)));
-        written.filter(|it| step(*it) != step(own.steps())).filter_map(Steps::after).min()
+        updates.map(Request::steps_in_note).filter(|it| step(*it) != step(own.steps())).filter_map(Steps::after).min()
+    }
+
+    /// Likewise for the updates just before that patch, which has replaced their note but not their limit.
+    pub fn overwritten_note(&self) -> Option<i64> {
+        let earlier = &self.0[self.0.iter().position(Request::is_own_patch)? + 1..];
+        let step = earlier.iter().position(|it| it.is_own() && !it.is_dropped);
+        let updates = earlier[..step.unwrap_or(earlier.len())].iter().filter(|it| it.is_update && !it.is_own());
+        let current = step.map(|at| earlier[at].steps());
+        updates.map(Request::steps_in_note).filter(|it| Some(*it) != current).filter_map(Steps::after).min()
     }
 
     /// Returns since when only the migration has set the schedule's state.
@@ -294,7 +312,7 @@ mod tests {
     use proto::temporal::api::history::v1::{
         WorkflowExecutionSignaledEventAttributes as Signaled, WorkflowExecutionStartedEventAttributes as Started,
     };
-    use statemachine::time::{timestamp, SECOND};
+    use statemachine::time::timestamp;
 
     use super::*;
 

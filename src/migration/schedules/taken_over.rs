@@ -28,8 +28,8 @@ pub async fn name(server: &Server, id: &str, schedule: &Schedule, had_note: bool
         return Ok(None);
     };
     let Some((own, later)) = requests.last(is_own) else { return Ok(None) };
-    if let Some(after) = requests.outdated_note() {
-        uncertain::name(server, outdated_note::finding(id, after)).await?;
+    if let Some(finding) = outdated_note::find_in(id, &requests) {
+        uncertain::name(server, finding).await?;
         return change::conclude(server, id, schedule).await.map(|()| None);
     }
     if own.is_repeated_pause() && name_overtaken(server, id, schedule).await? {

@@ -165,6 +165,9 @@ async fn prepare(
     probe::report_chasm(migration, report).await?;
     settings::check_export(migration, report).await?;
     if report.problem_count > 0 && !concessions.leave_refused {
+        // The operator may answer with --leave-refused, and must know all that this gives up.
+        survey::open_runs(migration, wait, report).await?;
+        survey::the_rest(migration, report).await?;
         return Ok(None);
     }
     // A refusal here spares the source its seal. Workflows and activities can still start until then.
