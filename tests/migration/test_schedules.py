@@ -62,6 +62,13 @@ class Overtaken(Relay):
         return answer
 
 
+class BetweenRuns(Relay):
+    """Lists no schedule, like Temporal while the scheduler continues as new."""
+
+    def relay(self, path, request, call):
+        return b"" if path.endswith("ListSchedules") else super().relay(path, request, call)
+
+
 class Slow(Relay):
     def __init__(self, temporal, method, delay):
         super().__init__(temporal)
@@ -526,6 +533,20 @@ async def a_schedule_that_is_not_found_once_is_resumed(case):
     with Kept(case.source, "DescribeSchedule", code=grpc.StatusCode.NOT_FOUND) as relay:
         await Commands(case.target, relay, case.namespace, TRUST).run(*UNDO)
     await case.assert_each_time_has_run_once()
+
+
+async def so_is_one_that_is_not_listed_between_two_runs_of_its_scheduler(case):
+    async def has_continued():
+        query = "TemporalNamespaceDivision = 'TemporalScheduler' AND ExecutionStatus = 'ContinuedAsNew'"
+        return (await case.client.count_workflows(query)).count
+
+    await case.pause()
+    assert (await case.state()).paused
+    await case.client.get_workflow_handle("temporal-sys-scheduler:job").signal("force-continue-as-new")
+    await eventually(has_continued)
+    with BetweenRuns(case.source) as relay:
+        await Commands(case.target, relay, case.namespace, TRUST).run(*UNDO)
+    assert not (await case.state()).paused
 
 
 async def so_is_one_whose_workflow_task_has_failed_once(case):
@@ -1288,6 +1309,7 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         a_single_time_that_passes_as_the_pause_ends_is_taken,
         a_schedule_is_paused_again_after_its_limit_was_lowered,
         a_schedule_that_is_not_found_once_is_resumed,
+        so_is_one_that_is_not_listed_between_two_runs_of_its_scheduler,
         so_is_one_whose_workflow_task_has_failed_once,
         a_finish_completes_an_interrupted_resumption,
         a_trigger_during_the_pause_hides_no_time,

@@ -4,6 +4,7 @@ mod buffer;
 mod change;
 pub mod given_up;
 mod jitter;
+mod list;
 mod missed;
 mod note;
 pub mod outdated_note;
@@ -17,7 +18,6 @@ mod scheduler;
 mod taken_over;
 mod timing;
 
-use std::collections::BTreeSet;
 use std::future::ready;
 use std::time::Duration;
 
@@ -27,15 +27,14 @@ use proto::temporal::api::enums::v1::{ScheduleOverlapPolicy as Policy, WorkflowE
 use proto::temporal::api::schedule::v1::schedule_action::Action;
 use proto::temporal::api::schedule::v1::{ScheduleInfo, SchedulePolicies, ScheduleState};
 use proto::temporal::api::workflow::v1::{NewWorkflowExecutionInfo, WorkflowExecutionInfo};
-use proto::temporal::api::workflowservice::v1::{
-    DescribeScheduleRequest, DescribeScheduleResponse, ListSchedulesRequest,
-};
+use proto::temporal::api::workflowservice::v1::{DescribeScheduleRequest, DescribeScheduleResponse};
 use statemachine::schedule::import::sequence_number;
 pub use statemachine::schedule::suspend::Pause;
 use statemachine::time::{nanos_of_timestamp, nanos_or_zero, timestamp, MILLISECOND, SECOND};
 
 pub use self::buffer::{has_late_actions, lost_actions, moved_at};
 pub use self::jitter::{delayed_at, taken_early};
+pub use self::list::{ids, report_unlisted};
 use self::note::Steps;
 pub use self::overlap::require_no_skips;
 pub use self::pause::{pause, require_possible, Refused};
@@ -45,7 +44,6 @@ use self::requests::{Request, Requests};
 pub use self::resume_all::{resume_all, Resumed, Wait};
 pub use self::scheduler::{is_chasm, last_outcome};
 use self::timing::Timing;
-use super::report::{Problem, Report};
 use super::server::{Failed, Server};
 use super::{now, runs, time_of};
 use crate::version::Version;
@@ -55,7 +53,6 @@ const LAG_MAX: i64 = SECOND;
 /// Maximum number of requests that change one schedule, while users change it too.
 const STEPS_MAX: usize = 20;
 const SECOND_LOOK: Duration = Duration::from_millis(100);
-const PAGE: i32 = 1000;
 
 /// The times after the first, until the second.
 type Span = (i64, i64);
@@ -285,22 +282,6 @@ impl Schedule {
     }
 }
 
-pub async fn ids(server: &Server) -> Result<Vec<String>, Failed> {
-    let mut request =
-        ListSchedulesRequest { namespace: server.namespace.clone(), maximum_page_size: PAGE, ..Default::default() };
-    let mut ids = Vec::new();
-    loop {
-        let page = server.call(request.clone()).await?;
-        ids.extend(page.schedules.into_iter().map(|entry| entry.schedule_id));
-        if page.next_page_token.is_empty() {
-            ids.sort_unstable();
-            ids.dedup();
-            return Ok(ids);
-        }
-        request.next_page_token = page.next_page_token;
-    }
-}
-
 /// Returns whether a command has left a schedule that it has yet to resume.
 pub async fn any_has_note(server: &Server) -> Result<bool, Failed> {
     let described = futures::stream::iter(ids(server).await?).map(|id| async move {
@@ -320,23 +301,6 @@ pub async fn is_foreign(server: &Server, id: &str) -> Result<bool, Failed> {
     Ok(Requests::until(server, id, Request::is_own, Some(0))
         .await?
         .is_none_or(|all| all.last(Request::is_own).is_none()))
-}
-
-/// Reports the schedules that runs name and that exist, although the server does not list them.
-pub async fn report_unlisted(server: &Server, named: &BTreeSet<String>, report: &mut Report) -> Result<(), Failed> {
-    let listed = if named.is_empty() { Vec::new() } else { ids(server).await? };
-    for id in named.iter().filter(|id| listed.binary_search(id).is_err()) {
-        match describe(server, id).await {
-            Ok(None) => {}
-            Err(failed) if !failed.is_about_item() => return Err(failed),
-            _ => report.problem_once(Problem::new(
-                "schedule",
-                id,
-                "the source does not list it; pause and unpause it, so that it is listed again",
-            )),
-        }
-    }
-    Ok(())
 }
 
 pub async fn describe(server: &Server, id: &str) -> Result<Option<Schedule>, Failed> {

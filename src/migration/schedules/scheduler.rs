@@ -15,12 +15,17 @@ use super::{Span, LAG_MAX};
 use crate::server::Failed;
 use crate::{runs, time_of, Server};
 
+const ID_PREFIX: &str = "temporal-sys-scheduler:";
 const WORKFLOW_TYPE: &str = "temporal-sys-scheduler-workflow";
 /// Maximum number of the workflow's runs that are read.
 pub const RUNS_MAX: usize = 20;
 
 pub fn run_of(id: &str, run_id: String) -> WorkflowExecution {
-    WorkflowExecution { workflow_id: format!("temporal-sys-scheduler:{id}"), run_id }
+    WorkflowExecution { workflow_id: format!("{ID_PREFIX}{id}"), run_id }
+}
+
+pub fn schedule_of(run: &WorkflowExecution) -> Option<String> {
+    run.workflow_id.strip_prefix(ID_PREFIX).map(String::from)
 }
 
 /// Returns whether Temporal runs the schedule without that workflow, on its CHASM scheduler. That one has no history, and does not

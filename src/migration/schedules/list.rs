@@ -1,0 +1,87 @@
+//! Lists the schedules of a namespace.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures::TryStreamExt;
+use proto::temporal::api::workflowservice::v1::ListSchedulesRequest;
+use statemachine::time::MINUTE;
+
+use super::{describe, scheduler};
+use crate::report::{Problem, Report};
+use crate::server::{Failed, Server};
+use crate::{now, rfc3339, runs};
+
+const PAGE: i32 = 1000;
+/// How long Temporal's lists may lack the next run of a workflow whose previous run they show as closed.
+const GAP_MAX: i64 = MINUTE;
+/// Where no query finds those, the pause before the schedules are listed again. Such a gap usually lasts milliseconds.
+const SECOND_LISTING: Duration = Duration::from_millis(500);
+
+/// Returns the ids in order.
+pub async fn ids(server: &Server) -> Result<Vec<String>, Failed> {
+    let (began, mut ids) = (now(), listed(server).await?);
+    let others = match continued_since(server, began - GAP_MAX).await? {
+        Some(continued) => continued,
+        None => {
+            tokio::time::sleep(SECOND_LISTING).await;
+            listed(server).await?
+        }
+    };
+    for id in &others - &ids {
+        if exists(server, &id).await? {
+            ids.insert(id);
+        }
+    }
+    Ok(ids.into_iter().collect())
+}
+
+async fn listed(server: &Server) -> Result<BTreeSet<String>, Failed> {
+    let mut request =
+        ListSchedulesRequest { namespace: server.namespace.clone(), maximum_page_size: PAGE, ..Default::default() };
+    let mut ids = BTreeSet::new();
+    loop {
+        let page = server.call(request.clone()).await?;
+        ids.extend(page.schedules.into_iter().map(|entry| entry.schedule_id));
+        if page.next_page_token.is_empty() {
+            return Ok(ids);
+        }
+        request.next_page_token = page.next_page_token;
+    }
+}
+
+/// Returns the schedules whose scheduler has continued as new, if the server tells. Temporal's list lacks them between the two runs.
+async fn continued_since(server: &Server, time: i64) -> Result<Option<BTreeSet<String>>, Failed> {
+    if server.is_everstep() {
+        return Ok(Some(BTreeSet::new()));
+    } else if !server.has_queries {
+        return Ok(None);
+    }
+    let query = format!(
+        "TemporalNamespaceDivision = 'TemporalScheduler' AND ExecutionStatus = 'ContinuedAsNew' AND CloseTime > '{}'",
+        rfc3339(time)
+    );
+    match server.list_runs(&query).try_concat().await {
+        Err(failed) if failed.is_about_item() || failed.is_not_offered() => Ok(None),
+        listed => Ok(Some(listed?.iter().filter_map(|run| scheduler::schedule_of(&runs::execution(run))).collect())),
+    }
+}
+
+async fn exists(server: &Server, id: &str) -> Result<bool, Failed> {
+    match describe(server, id).await {
+        Err(failed) if failed.is_about_item() => Ok(true),
+        described => Ok(described?.is_some()),
+    }
+}
+
+/// Reports the schedules that runs name and that exist, although the server does not list them.
+pub async fn report_unlisted(server: &Server, named: &BTreeSet<String>, report: &mut Report) -> Result<(), Failed> {
+    let listed = if named.is_empty() { Vec::new() } else { ids(server).await? };
+    for id in named.iter().filter(|id| listed.binary_search(id).is_err()) {
+        if exists(server, id).await? {
+            let reason = "the source does not list it; pause and unpause it, so that it is listed again";
+            report.problem_once(Problem::new("schedule", id, reason));
+        }
+    }
+    Ok(())
+}
