@@ -15,8 +15,8 @@ use futures::TryStreamExt;
 use proto::everstep::peer::v1::{Entry, SnapshotFile, SnapshotManifest};
 use tokio::time::Instant;
 
-use super::objects::{file_path, LogName};
-use super::{log_segment, Storage};
+use super::objects::{file_path, LogName, SnapshotName};
+use super::{log_segment, Storage, StoredCluster};
 
 /// How long a snapshot file that was found intact is trusted without being read again, unless it is rewritten.
 const TRUSTED_FOR: Duration = Duration::from_secs(24 * 3600);
@@ -33,6 +33,23 @@ pub(super) async fn read_segment(storage: &Storage, folder: &str, name: LogName)
 pub(super) async fn is_whole_segment(storage: &Storage, folder: &str, name: LogName) -> anyhow::Result<bool> {
     let read = || read_segment(storage, folder, name);
     Ok(read().await?.is_some() || read().await?.is_some())
+}
+
+/// Returns the paths of the missing or damaged segments among those that lead from a snapshot to a moment.
+pub(super) async fn damaged_log(
+    storage: &Storage,
+    cluster: &StoredCluster,
+    (shard, snapshot): (usize, SnapshotName),
+    moment: i64,
+) -> anyhow::Result<Vec<String>> {
+    let mut paths = Vec::new();
+    for segment in cluster.shards[shard].log_after(snapshot.index) {
+        paths.extend((!is_whole_segment(storage, &cluster.folder(shard), segment).await?).then(|| segment.path()));
+        if segment.time >= moment {
+            break;
+        }
+    }
+    Ok(paths)
 }
 
 /// Streams a snapshot file's contents to `take`. Returns whether the file exists and matches its hash.

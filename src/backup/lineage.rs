@@ -59,8 +59,17 @@ impl StoredCluster {
 
     /// Returns the snapshots that a restore of the moment begins with, by shard. Those of parents follow the inherited ones.
     pub(super) fn bases(&self, moment: i64) -> Option<Vec<(usize, SnapshotName)>> {
+        self.bases_of(self.shards_at(moment), moment)
+    }
+
+    /// Likewise for some of the shards.
+    pub(super) fn bases_of(
+        &self,
+        shards: impl IntoIterator<Item = usize>,
+        moment: i64,
+    ) -> Option<Vec<(usize, SnapshotName)>> {
         let mut bases = Vec::new();
-        for shard in self.shards_at(moment) {
+        for shard in shards {
             let mut base = (shard, *self.snapshots_for(shard, moment).first()?);
             while !bases.contains(&base) {
                 bases.push(base);

@@ -11,7 +11,7 @@ use anyhow::ensure;
 use chrono::Utc;
 use everstep_base::boxed;
 
-use super::checks::{is_whole_segment, FileChecks};
+use super::checks::{damaged_log, FileChecks};
 use super::objects::{file_path, ShardObjects, SnapshotName, CLUSTER};
 use super::{unchecked, Problem, Storage, StoredCluster, TimeRange};
 
@@ -94,17 +94,14 @@ async fn intact_snapshots_to_keep(
 ) -> anyhow::Result<Option<Vec<SnapshotName>>> {
     loop {
         let Some(moment) = first_moment(cluster, oldest) else { return Ok(None) };
-        let Some((bases, mut kept)) = cluster.bases(moment).zip(snapshots_to_keep(cluster, moment)) else {
+        let Some((bases, kept)) = cluster.bases(moment).zip(snapshots_to_keep(cluster, moment, oldest)) else {
             return Ok(None);
         };
-        for (kept, needed) in kept.iter_mut().zip(needed_with_lost_files(cluster, oldest).unwrap_or_default()) {
-            *kept = needed.min(*kept);
-        }
         if cluster.shards.iter().zip(&kept).all(|(objects, kept)| unused(objects, *kept, oldest).is_empty()) {
             return Ok(Some(kept));
         }
         let mut found = Vec::new();
-        for base @ (shard, snapshot) in bases {
+        for base @ (shard, _) in bases {
             let folder = cluster.folder(shard);
             let mut paths = match (cluster.manifest(base), scratch) {
                 (None, _) => Vec::new(),
@@ -112,12 +109,7 @@ async fn intact_snapshots_to_keep(
                 (Some(_), Some(scratch)) => Vec::from_iter(unchecked::damage(storage, cluster, base, scratch).await?),
                 (Some(_), None) => return Ok(None),
             };
-            for segment in cluster.shards[shard].log_after(snapshot.index) {
-                paths.extend((!is_whole_segment(storage, &folder, segment).await?).then(|| segment.path()));
-                if segment.time >= moment {
-                    break;
-                }
-            }
+            paths.extend(damaged_log(storage, cluster, base, moment).await?);
             found.extend(paths.into_iter().map(|path| (shard, path)));
         }
         if found.is_empty() {
@@ -136,11 +128,12 @@ fn first_moment(cluster: &StoredCluster, oldest: i64) -> Option<i64> {
     first.or(cluster.latest())
 }
 
-/// Returns each shard's oldest snapshot that the moments from this one on need.
-fn snapshots_to_keep(cluster: &StoredCluster, moment: i64) -> Option<Vec<SnapshotName>> {
+/// Returns each shard's oldest snapshot that the moments from this one on need, or those from `oldest` on.
+fn snapshots_to_keep(cluster: &StoredCluster, moment: i64, oldest: i64) -> Option<Vec<SnapshotName>> {
     let mut kept = vec![BEFORE_ALL; cluster.shards.len()];
     cluster.splits_until(moment).for_each(|split| kept[split.parent as usize] = AFTER_ALL);
     cluster.bases(moment)?.into_iter().for_each(|(shard, snapshot)| kept[shard] = snapshot);
+    kept.iter_mut().zip(needed_despite_losses(cluster, oldest)).for_each(|(kept, needed)| *kept = needed.min(*kept));
     // While a parent stays, a missing beginning of a child's log would look like a loss.
     for split in &cluster.splits {
         if kept[split.parent as usize] != AFTER_ALL {
@@ -150,13 +143,18 @@ fn snapshots_to_keep(cluster: &StoredCluster, moment: i64) -> Option<Vec<Snapsho
     Some(kept)
 }
 
-/// Likewise for the retention period if no snapshot file were lost, because somebody may put it back.
-fn needed_with_lost_files(cluster: &StoredCluster, oldest: i64) -> Option<Vec<SnapshotName>> {
+/// Returns each shard's oldest snapshot that the retention period would need if nothing were lost. Somebody may put a lost object back,
+/// so neither its shard nor any other gives up those moments.
+fn needed_despite_losses(cluster: &StoredCluster, oldest: i64) -> Vec<SnapshotName> {
     let mut whole = cluster.clone();
-    for ShardObjects { snapshots, files, .. } in &mut whole.shards {
-        files.extend(snapshots.values().flatten().flat_map(|all| &all.files).map(|file| (file_path(file), file.size)));
+    whole.shards.iter_mut().flat_map(|it| it.snapshots.values_mut()).for_each(|it| *it = Some(Default::default()));
+    let first = |objects: &ShardObjects| objects.snapshots.keys().find(|snapshot| snapshot.time >= oldest).copied();
+    let mut needed = Vec::from_iter(whole.shards.iter().map(|objects| first(objects).unwrap_or(AFTER_ALL)));
+    for (shard, snapshot) in whole.shards_at(oldest).into_iter().filter_map(|it| whole.bases_of([it], oldest)).flatten()
+    {
+        needed[shard] = needed[shard].min(snapshot);
     }
-    snapshots_to_keep(&whole, first_moment(&whole, oldest)?)
+    needed
 }
 
 /// Returns the paths of the objects that precede the snapshot `kept`, except log segments within the retention period.
@@ -209,7 +207,7 @@ mod tests {
             ..StoredCluster::default()
         };
         let moment = first_moment(&cluster, oldest * MS).expect("something can be restored");
-        let kept = snapshots_to_keep(&cluster, moment).expect("it can be restored");
+        let kept = snapshots_to_keep(&cluster, moment, oldest * MS).expect("it can be restored");
         for (objects, kept) in cluster.shards.iter_mut().zip(kept) {
             unused(objects, kept, oldest * MS).iter().for_each(|path| objects.remove(path));
         }
@@ -222,6 +220,20 @@ mod tests {
         let snapshots = [(10, 100 * MS), (20, 200 * MS), (30, 300 * MS)];
         let shards = [ShardObjects::example(&snapshots, &[(11, 19, 190 * MS), (20, 25, 250 * MS), (26, 40, 400 * MS)])];
         assert_eq!([99, 250, 900].map(|oldest| pruned(&shards, oldest)), [[(100, 400)], [(200, 400)], [(300, 400)]]);
+    }
+
+    #[test]
+    fn a_lost_or_damaged_manifest_costs_no_other_snapshot_within_the_retention_period() {
+        let whole = ShardObjects::example(&[(10, 100 * MS), (20, 200 * MS)], &[(11, 19, 190 * MS), (20, 25, 250 * MS)]);
+        let (mut lost, mut damaged, first) = (whole.clone(), whole.clone(), SnapshotName { index: 10, time: 100 * MS });
+        lost.snapshots.remove(&first);
+        damaged.snapshots.insert(first, None);
+        let cluster = StoredCluster { shards: vec![whole, damaged, lost], first_shards: 2, ..StoredCluster::default() };
+        let kept = |oldest: i64| {
+            let kept = snapshots_to_keep(&cluster, oldest.max(200) * MS, oldest * MS).expect("it can be restored");
+            Vec::from_iter(kept.iter().map(|snapshot| snapshot.index))
+        };
+        assert_eq!([50, 150, 210].map(kept), [[10, 10, 20], [10, 10, 20], [20, 20, 20]]);
     }
 
     #[tokio::test]

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use everstep_objectstore::Damaged;
 
 use super::catalog::read_progress;
-use super::checks::is_whole_segment;
+use super::checks::{damaged_log, is_whole_segment};
 use super::copies::Copies;
 use super::log_copy::LogCopy;
 use super::objects::{Description, LogName, CLUSTER};
@@ -106,7 +106,11 @@ impl Copies {
         checks.forget_rewritten(&self.storage, &folder).await?;
         let damaged = checks.damaged(&self.storage, &folder, &manifest).await?;
         drop(checks);
-        for path in damaged {
+        self.delete_damaged(shard, damaged).await
+    }
+
+    async fn delete_damaged(&self, shard: usize, paths: Vec<String>) -> anyhow::Result<()> {
+        for path in paths {
             tracing::error!(shard, path, "a file of the backup is lost or damaged; copying a snapshot again");
             self.delete(shard, &path).await?;
         }
@@ -145,15 +149,35 @@ impl Copies {
     /// brings them back if somebody has a copy of its files.
     pub(super) async fn delete_incomplete_snapshots(&self, shard: usize) -> anyhow::Result<()> {
         let incomplete: Vec<_> = {
-            let stored = &self.known().stored;
-            let complete: Vec<_> = stored.shards[shard].complete_snapshots().map(|(snapshot, _)| snapshot).collect();
-            let incomplete = stored.shards[shard].snapshots.keys().filter(|snapshot| !complete.contains(snapshot));
-            incomplete.filter(|snapshot| !stored.snapshots_for(shard, snapshot.time).is_empty()).copied().collect()
+            let objects = &self.known().stored.shards[shard];
+            let complete: Vec<_> = objects.complete_snapshots().map(|(snapshot, _)| snapshot).collect();
+            objects.snapshots.keys().filter(|snapshot| !complete.contains(snapshot)).copied().collect()
         };
         for snapshot in incomplete {
-            tracing::error!(shard, path = snapshot.path(), "removing a snapshot from the backup that has lost a part");
-            self.delete(shard, &snapshot.path()).await?;
+            if self.check_moment(shard, snapshot.time).await? {
+                tracing::error!(
+                    shard,
+                    path = snapshot.path(),
+                    "removing a snapshot from the backup that has lost a part"
+                );
+                self.delete(shard, &snapshot.path()).await?;
+            }
         }
         Ok(())
+    }
+
+    /// Reads all that a shard needs for a moment, and returns whether it is whole. Deletes the damaged objects.
+    async fn check_moment(&self, shard: usize, moment: i64) -> anyhow::Result<bool> {
+        let Some(bases) = self.known().stored.bases_of([shard], moment) else { return Ok(false) };
+        let (stored, mut is_whole) = (self.known().stored.clone(), true);
+        for base @ (shard, _) in bases {
+            let mut damaged = damaged_log(&self.storage, &stored, base, moment).await?;
+            if let Some(manifest) = stored.manifest(base) {
+                damaged.extend(self.checks.lock().await.damaged(&self.storage, &self.folder(shard), manifest).await?);
+            }
+            is_whole &= damaged.is_empty();
+            self.delete_damaged(shard, damaged).await?;
+        }
+        Ok(is_whole)
     }
 }

@@ -121,6 +121,18 @@ async fn moments_are_reported_as_lost_until_their_files_are_put_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_damaged_log_does_not_stand_in_for_a_snapshot() {
+    let site = copied().await;
+    let shard = entries(&site.storage()).remove(0).join("2");
+    let second = entries(&shard.join("snapshots")).remove(1);
+    fs_err::write(&second, []).expect("written");
+    entries(&shard.join("log")).iter().for_each(|segment| flip(segment));
+    site.create();
+    assert!(second.exists());
+    site.node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_restore_skips_a_damaged_snapshot_but_never_silently_picks_an_earlier_time() {
     let site = copied().await;
     let (storage, top) = duplicate(&site, "damaged");
