@@ -535,15 +535,19 @@ async def a_schedule_that_is_not_found_once_is_resumed(case):
     await case.assert_each_time_has_run_once()
 
 
-async def so_is_one_that_is_not_listed_between_two_runs_of_its_scheduler(case):
+async def continue_as_new(case):
     async def has_continued():
         query = "TemporalNamespaceDivision = 'TemporalScheduler' AND ExecutionStatus = 'ContinuedAsNew'"
         return (await case.client.count_workflows(query)).count
 
-    await case.pause()
-    assert (await case.state()).paused
+    await case.state()
     await case.client.get_workflow_handle("temporal-sys-scheduler:job").signal("force-continue-as-new")
     await eventually(has_continued)
+
+
+async def so_is_one_that_is_not_listed_between_two_runs_of_its_scheduler(case):
+    await case.pause()
+    await continue_as_new(case)
     with BetweenRuns(case.source) as relay:
         await Commands(case.target, relay, case.namespace, TRUST).run(*UNDO)
     assert not (await case.state()).paused
@@ -1107,6 +1111,7 @@ async def so_is_one_that_brings_only_the_limit_back(case):
     await case.commands.run(*UNDO)
     stale.state.paused = False
     await case.schedule.update(lambda _: sdk.ScheduleUpdate(stale))
+    await continue_as_new(case)
     assert OUTDATED in await case.commands.run(*UNDO, "--force", code=1)
 
 
@@ -1169,10 +1174,16 @@ async def a_users_pause_that_crosses_finish_moves_along(case):
         assert (state.paused, state.note) == (True, "stop")
 
 
-async def a_users_pause_that_crosses_a_killed_undo_is_repeated(case):
+async def so_is_one_in_an_earlier_run_of_the_scheduler(case):
+    await a_users_pause_that_crosses_a_killed_undo_is_repeated(case, then=continue_as_new)
+
+
+async def a_users_pause_that_crosses_a_killed_undo_is_repeated(case, then=None):
     await case.pause()
     async with case.killed(UNDO, "PatchSchedule", LAST_PATCH):
         await case.schedule.pause(note="stop")
+        if then:
+            await then(case)
     assert CROSSED in await case.commands.run(*UNDO, code=1)
     await case.commands.run(*UNDO, ACKNOWLEDGE)
     assert await case.state() == sdk.ScheduleState("stop", paused=True)
@@ -1342,6 +1353,7 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         a_backfill_in_progress_is_refused,
         a_users_pause_that_crosses_finish_moves_along,
         a_users_pause_that_crosses_a_killed_undo_is_repeated,
+        so_is_one_in_an_earlier_run_of_the_scheduler,
         a_backfill_that_a_users_pause_displaces_is_named,
         an_unpause_that_crosses_the_backfill_repeats_no_time,
         a_pause_that_crosses_the_backfill_hides_no_skipped_time,

@@ -3,6 +3,7 @@
 //! The user's request has replaced the migration's note, so only the scheduler's history shows that.
 
 use super::missed::BACKFILL;
+use super::note::Steps;
 use super::requests::{Request, Requests};
 use super::timing::{self, Update};
 use super::{change, describe, jitter, outdated_note, scheduler, times, Schedule, Span, LAG_MAX};
@@ -16,8 +17,9 @@ pub async fn name(server: &Server, id: &str, schedule: &Schedule, had_note: bool
         return Ok(None);
     }
     let is_own = |request: &Request| request.is_own() && !request.is_dropped;
-    // The migration's latest request can be in an earlier run of the scheduler if its command was interrupted.
-    let back_to = server.unrecorded_since().or(server.was_interrupted().then_some(0));
+    // The migration's latest request can be in an earlier run of the scheduler if its command was interrupted, or its note has stayed.
+    let has_kept_note = Steps::in_note(&schedule.stored.notes).after().is_some();
+    let back_to = if has_kept_note { Some(0) } else { server.interrupted_since() };
     let Some(requests) = Requests::until(server, id, is_own, back_to).await? else {
         let may_be = server.was_interrupted() && !had_note && !schedule.state().paused;
         if may_be && !scheduler::is_chasm(server, id).await? {

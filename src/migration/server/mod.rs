@@ -186,8 +186,9 @@ impl Server {
         self.unrecorded_since.get_or_init(|| time);
     }
 
-    pub(crate) fn unrecorded_since(&self) -> Option<i64> {
-        self.unrecorded_since.get().copied()
+    /// Returns since when commands may have sent requests that nobody has followed up.
+    pub(crate) fn interrupted_since(&self) -> Option<i64> {
+        self.unrecorded_since.get().copied().or(self.was_interrupted().then_some(0))
     }
 
     /// Sends a request once.

@@ -168,6 +168,11 @@ async fn prepare(
         // The operator may answer with --leave-refused, and must know all that this gives up.
         survey::open_runs(migration, wait, report).await?;
         survey::the_rest(migration, report).await?;
+        for id in schedules::ids(source).await? {
+            if let Some(schedule) = schedules::describe(source, &id).await? {
+                trial::report_waiting_actions(source, &id, &schedule, report).await?;
+            }
+        }
         return Ok(None);
     }
     // A refusal here spares the source its seal. Workflows and activities can still start until then.
