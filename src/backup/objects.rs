@@ -175,6 +175,14 @@ impl Progress {
     }
 }
 
+/// A manifest begins with the hash of the rest, as the Protobuf field 1000. Versions before 0.4.0 skip that field, and do not write it.
+const CHECKSUM_FIELD: [u8; 3] = [0xc2, 0x3e, blake3::OUT_LEN as u8];
+
+pub(super) fn encode_manifest(manifest: &SnapshotManifest) -> Vec<u8> {
+    let encoded = manifest.encode_to_vec();
+    [&CHECKSUM_FIELD[..], blake3::hash(&encoded).as_bytes(), &encoded].concat()
+}
+
 impl SnapshotName {
     pub fn path(&self) -> String {
         format!("snapshots/{:020}-{:020}", self.index, self.time)
@@ -182,7 +190,12 @@ impl SnapshotName {
 
     /// Decodes this snapshot's manifest. Returns `None` if it is damaged or belongs to another index.
     pub(super) fn manifest(&self, object: &[u8]) -> Option<SnapshotManifest> {
-        let manifest = SnapshotManifest::decode(object).ok()?;
+        let encoded = match object.split_at_checked(CHECKSUM_FIELD.len() + blake3::OUT_LEN) {
+            Some((first, rest)) if first.ends_with(blake3::hash(rest).as_bytes()) => rest,
+            _ if object.starts_with(&CHECKSUM_FIELD) => return None,
+            _ => object,
+        };
+        let manifest = SnapshotManifest::decode(encoded).ok()?;
         (manifest.last.as_ref()?.index == self.index && !manifest.files.is_empty()).then_some(manifest)
     }
 }
@@ -303,6 +316,22 @@ mod tests {
         let members = Members::from([(4, "d:7234".into())]);
         let object = Progress::encode(&[Progress { last: 7, ..Progress::default() }], members.clone()).expect("JSON");
         assert_eq!([members_after(&object, 6), members_after(&object, 7)], [members, Members::new()]);
+    }
+
+    #[test]
+    fn no_flipped_bit_changes_a_manifest_unnoticed_and_old_versions_read_it() {
+        let files = vec![SnapshotFile { name: "CURRENT".into(), size: 16, ..Default::default() }];
+        let manifest = SnapshotManifest { last: Some(Default::default()), files, ..Default::default() };
+        let (name, object) = (SnapshotName { index: 0, time: 0 }, encode_manifest(&manifest));
+        assert_eq!(SnapshotManifest::decode(&object[..]).as_ref(), Ok(&manifest));
+        for whole in [&object, &manifest.encode_to_vec()] {
+            assert_eq!(name.manifest(whole).as_ref(), Some(&manifest));
+        }
+        for bit in 0..object.len() * 8 {
+            let mut flipped = object.clone();
+            flipped[bit / 8] ^= 1 << (bit % 8);
+            assert!(name.manifest(&flipped).is_none_or(|read| read == manifest), "bit {bit}");
+        }
     }
 
     #[test]

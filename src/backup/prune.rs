@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::ensure;
-use chrono::Utc;
+use chrono::{DateTime, Utc};
 use everstep_base::boxed;
 
 use super::checks::{damaged_log, FileChecks};
@@ -68,7 +68,7 @@ pub(super) async fn with_checks(
         let folder = cluster.folder(shard);
         let mut unused = unused(&cluster.shards[shard], kept, oldest);
         unused.iter().for_each(|path| cluster.shards[shard].remove(path));
-        unused.extend(unused_files(storage, &folder, &cluster.shards[shard]).await?);
+        unused.extend(unused_files(storage, &folder, &cluster.shards[shard], oldest).await?);
         objects += unused.len();
         for path in &unused {
             cluster.shards[shard].files.remove(path);
@@ -170,12 +170,22 @@ fn unused(objects: &ShardObjects, kept: SnapshotName, oldest: i64) -> Vec<String
     snapshots.chain(log).chain(gaps).collect()
 }
 
-/// Returns the files that belong to no snapshot.
-async fn unused_files(storage: &Storage, folder: &str, objects: &ShardObjects) -> anyhow::Result<Vec<String>> {
+/// Returns the files that belong to no snapshot. Those of the retention period stay, because their manifest may come back. Any file may
+/// belong to a damaged one.
+async fn unused_files(
+    storage: &Storage,
+    folder: &str,
+    objects: &ShardObjects,
+    oldest: i64,
+) -> anyhow::Result<Vec<String>> {
+    if objects.snapshots.values().any(Option::is_none) {
+        return Ok(Vec::new());
+    }
+    let before = DateTime::from_timestamp_nanos(oldest).min(Utc::now() - UNUSED_FILES_KEPT);
     let used: BTreeSet<String> =
         objects.snapshots.values().flatten().flat_map(|all| &all.files).map(file_path).collect();
     let files = storage.list(&format!("{folder}/files")).await?;
-    let old = files.iter().filter(|file| Utc::now() - file.modified >= UNUSED_FILES_KEPT);
+    let old = files.iter().filter(|file| file.modified <= before);
     Ok(old.map(|file| format!("files/{}", file.name)).filter(|path| !used.contains(path)).collect())
 }
 
@@ -244,6 +254,22 @@ mod tests {
         let cluster = StoredCluster { shards: vec![shard], ..StoredCluster::default() };
         let pruned = with_checks(&storage, cluster, Duration::ZERO, true, &mut FileChecks::new(u64::MAX), None).await;
         assert_eq!(pruned.expect("it is read"), Pruned::default());
+    }
+
+    #[tokio::test]
+    async fn a_file_stays_while_its_manifest_may_come_back() {
+        let folder = tempfile::tempdir().expect("a directory");
+        let storage = Storage::open(&folder.path().to_string_lossy()).expect("it exists");
+        storage.write("1/files/aa", "rows".into()).await.expect("written");
+        let ago = |days| Utc::now() - chrono::TimeDelta::days(days);
+        let file = std::fs::File::open(folder.path().join("1/files/aa")).expect("it exists");
+        file.set_modified(ago(2).into()).expect("it is ours");
+        let (whole, mut damaged) = <(ShardObjects, ShardObjects)>::default();
+        damaged.snapshots.insert(BEFORE_ALL, None);
+        for (objects, days, count) in [(&whole, 0, 1), (&whole, 7, 0), (&damaged, 0, 0)] {
+            let oldest = ago(days).timestamp_nanos_opt().expect("it is recent");
+            assert_eq!(unused_files(&storage, "1", objects, oldest).await.expect("listed").len(), count);
+        }
     }
 
     #[test]

@@ -111,7 +111,7 @@ impl Copies {
 
     async fn delete_damaged(&self, shard: usize, paths: Vec<String>) -> anyhow::Result<()> {
         for path in paths {
-            tracing::error!(shard, path, "a file of the backup is lost or damaged; copying a snapshot again");
+            tracing::error!(shard, path, "a file of the backup is lost or damaged");
             self.delete(shard, &path).await?;
         }
         Ok(())

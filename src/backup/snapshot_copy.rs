@@ -9,14 +9,13 @@ use proto::everstep::backup::v1::{
     copy_snapshot_request, snapshot_part, CopySnapshotRequest, Files, SnapshotPart, SnapshotStart,
 };
 use proto::everstep::peer::v1::{SnapshotFile, SnapshotManifest};
-use proto::Message;
 use statemachine::split::FIRST_INDEX;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
 use super::copies::Copies;
-use super::objects::{file_path, SnapshotName};
+use super::objects::{encode_manifest, file_path, SnapshotName};
 use super::source::{in_time, Replica};
 
 /// Reason why a snapshot was not copied.
@@ -111,7 +110,7 @@ impl Copies {
             self.known().stored.shards[shard].add(&file_path(file), file.size);
         }
         let path = format!("{}/{}", self.folder(shard), name.path());
-        self.storage.write(&path, manifest.encode_to_vec().into()).await.map_err(Failure::Storage)?;
+        self.storage.write(&path, encode_manifest(&manifest).into()).await.map_err(Failure::Storage)?;
         self.known().stored.shards[shard].snapshots.insert(name, Some(manifest));
         Ok(())
     }
