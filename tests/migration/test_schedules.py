@@ -16,7 +16,14 @@ from held import Held, Kept
 from older import Relay
 from servers import PATIENCE, Commands, Everstep, Temporal, copy_again, eventually, namespaces
 from temporalio import client as sdk
-from temporalio.api.workflowservice.v1 import PatchScheduleRequest, PollWorkflowTaskQueueRequest, UpdateScheduleRequest
+from temporalio.api.workflowservice.v1 import (
+    DescribeScheduleRequest,
+    PatchScheduleRequest,
+    PollWorkflowTaskQueueRequest,
+    SignalWorkflowExecutionRequest,
+    UpdateScheduleRequest,
+    WorkflowServiceStub,
+)
 from temporalio.client import Client
 from temporalio.service import RPCError
 
@@ -67,6 +74,25 @@ class BetweenRuns(Relay):
 
     def relay(self, path, request, call):
         return b"" if path.endswith("ListSchedules") else super().relay(path, request, call)
+
+
+class RolledOver(Relay):
+    """Follows the first patch of a resumption with a user's stale update, and lets the scheduler continue as new."""
+
+    def relay(self, path, request, call):
+        if not path.endswith("PatchSchedule") or FIRST_PATCH not in request:
+            return super().relay(path, request, call)
+        own, service = PatchScheduleRequest.FromString(request), WorkflowServiceStub(self.channel)
+        ids = {"namespace": own.namespace, "schedule_id": own.schedule_id}
+        read = service.DescribeSchedule(DescribeScheduleRequest(**ids)).schedule
+        answer = super().relay(path, request, call)
+        service.UpdateSchedule(UpdateScheduleRequest(**ids, schedule=read))
+        service.DescribeSchedule(DescribeScheduleRequest(**ids))
+        scheduler = {"workflow_id": f"temporal-sys-scheduler:{own.schedule_id}"}
+        signal = {"workflow_execution": scheduler, "signal_name": "force-continue-as-new"}
+        service.SignalWorkflowExecution(SignalWorkflowExecutionRequest(namespace=own.namespace, **signal))
+        service.DescribeSchedule(DescribeScheduleRequest(**ids))
+        return answer
 
 
 class Slow(Relay):
@@ -1137,6 +1163,12 @@ async def so_is_one_that_crosses_the_last_request_of_a_killed_undo(case):
     await case.commands.run(*UNDO, ACKNOWLEDGE)
 
 
+async def an_export_finds_its_request_in_an_earlier_run_of_the_scheduler(case):
+    await case.create()
+    with RolledOver(case.temporal) as relay:
+        assert OUTDATED in await Commands(case.source, relay, case.namespace).run("export finish", code=1)
+
+
 async def verify_names_one_after_an_export(case):
     await interrupt_export(case, FIRST_PATCH)
     await write_the_note_back_after(case, ["export finish"])
@@ -1384,6 +1416,7 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         nor_one_that_has_started_before_finish,
         a_new_action_during_the_pause_of_an_export_skips_no_time,
         verify_names_one_after_an_export,
+        an_export_finds_its_request_in_an_earlier_run_of_the_scheduler,
         a_waiting_trigger_is_not_taken_for_a_skipped_time,
         a_backfill_in_progress_is_refused,
     ]

@@ -298,9 +298,7 @@ pub async fn is_foreign(server: &Server, id: &str) -> Result<bool, Failed> {
     if describe(server, id).await?.is_none_or(|schedule| schedule.has_note()) {
         return Ok(false);
     }
-    Ok(Requests::until(server, id, Request::is_own, Some(0))
-        .await?
-        .is_none_or(|all| all.last(Request::is_own).is_none()))
+    Ok(Requests::until(server, id, Request::is_own, 0).await?.is_none_or(|all| all.last(Request::is_own).is_none()))
 }
 
 pub async fn describe(server: &Server, id: &str) -> Result<Option<Schedule>, Failed> {

@@ -40,7 +40,7 @@ async fn requests_if_updated(server: &Server, id: &str, schedule: &Schedule) -> 
     if time_of(schedule.info().update_time) <= schedule.steps().after().map_or(0, |after| after - LAG_MAX) {
         return Ok(Requests::default());
     }
-    Ok(Requests::until(server, id, Request::is_own_patch, Some(0)).await?.unwrap_or_default())
+    Ok(Requests::until(server, id, Request::is_own_patch, 0).await?.unwrap_or_default())
 }
 
 /// Names and removes a note that is outdated, and returns the schedule as it is then. It stays as the update has left it, because

@@ -112,25 +112,25 @@ struct Task {
 pub struct Requests(Vec<Request>);
 
 impl Requests {
-    /// Reads back to `since`, or with 0 the scheduler's whole latest run. Includes the requests of earlier runs that may have crossed the
-    /// migration's latest. Returns `None` if the latest run cannot be read.
+    /// Reads back to `since`, or with 0 the scheduler's whole latest run. Includes earlier runs as far as they have the latest request
+    /// of this or an interrupted command, or one that may have crossed it. Returns `None` if the latest run cannot be read.
     pub async fn read(server: &Server, id: &str, since: i64) -> Result<Option<Self>, Failed> {
         let (mut all, is_enough) = (Self::default(), |_: &Self, time| time < since - LAG_MAX);
         let Some(earlier) = all.add_run(server, id, String::new(), is_enough).await? else { return Ok(None) };
-        let back_to = if since > 0 { Some(since - LAG_MAX) } else { server.interrupted_since() };
-        if !earlier.is_empty() && (back_to.is_some() || all.last(Request::is_own).is_some()) {
-            all.add_runs(server, id, earlier, Request::is_own, back_to).await?;
+        let back_to = if since > 0 { since } else { server.interrupted_since().unwrap_or(server.connected_at) };
+        if !earlier.is_empty() {
+            all.add_runs(server, id, earlier, Request::is_own, back_to - LAG_MAX).await?;
         }
         Ok(Some(all))
     }
 
-    /// Reads back to the latest request that is wanted: within the scheduler's latest run, or else back to a time. Includes those that
-    /// may have crossed it. Returns `None` if the history cannot be read that far.
+    /// Reads back to the latest request that is wanted and those that may have crossed it, or else back to a time.
+    /// Returns `None` if the history cannot be read that far.
     pub async fn until(
         server: &Server,
         id: &str,
         is_wanted: impl Fn(&Request) -> bool + Copy,
-        back_to: Option<i64>,
+        back_to: i64,
     ) -> Result<Option<Self>, Failed> {
         let mut all = Self::default();
         Ok(all.add_runs(server, id, String::new(), is_wanted, back_to).await?.then_some(all))
@@ -143,18 +143,16 @@ impl Requests {
         id: &str,
         mut run_id: String,
         is_wanted: impl Fn(&Request) -> bool + Copy,
-        back_to: Option<i64>,
+        back_to: i64,
     ) -> Result<bool, Failed> {
         let is_enough = |all: &Self, time| match all.last(is_wanted) {
             Some((wanted, _)) => time < wanted.time - CROSSING_MAX,
-            None => Some(time) < back_to,
+            None => time < back_to,
         };
         for _ in 0..scheduler::RUNS_MAX {
             match self.add_run(server, id, run_id, is_enough).await? {
                 None => break,
-                Some(earlier) if earlier.is_empty() || back_to.is_none() && self.last(is_wanted).is_none() => {
-                    return Ok(true)
-                }
+                Some(earlier) if earlier.is_empty() => return Ok(true),
                 Some(earlier) => run_id = earlier,
             }
         }

@@ -45,7 +45,7 @@ pub(super) async fn resume(server: &Server, id: &str) -> anyhow::Result<()> {
         let spans = scheduler::resumption(server, id, after).await?.map(|(_, spans)| spans).unwrap_or_default();
         let since = spans.iter().map(|(after, _)| *after).min().unwrap_or(after);
         overlap::name_crossed(server, id, &found, &spans, since).await?;
-        let requests = Requests::until(server, id, |_| false, Some(after - LAG_MAX)).await?.unwrap_or_default();
+        let requests = Requests::until(server, id, |_| false, after - LAG_MAX).await?.unwrap_or_default();
         name_crossed_update(server, id, &found, requests.has_users_update(after - LAG_MAX)).await?;
     }
     let had_note = found.has_note();

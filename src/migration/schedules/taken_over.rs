@@ -20,7 +20,11 @@ pub async fn name(server: &Server, id: &str, schedule: &Schedule, had_note: bool
     // The migration's latest request can be in an earlier run of the scheduler if its command was interrupted, or its note has stayed.
     let has_kept_note = Steps::in_note(&schedule.stored.notes).after().is_some();
     let back_to = if has_kept_note { Some(0) } else { server.interrupted_since() };
-    let Some(requests) = Requests::until(server, id, is_own, back_to).await? else {
+    let requests = match back_to {
+        Some(back_to) => Requests::until(server, id, is_own, back_to).await?,
+        None => Requests::read(server, id, 0).await?,
+    };
+    let Some(requests) = requests else {
         let may_be = server.was_interrupted() && !had_note && !schedule.state().paused;
         if may_be && !scheduler::is_chasm(server, id).await? {
             uncertain::name(server, format!(
@@ -83,7 +87,7 @@ pub async fn name(server: &Server, id: &str, schedule: &Schedule, had_note: bool
 /// backfill could repeat the times that the schedule has taken by itself since.
 pub async fn name_overtaken(server: &Server, id: &str, schedule: &Schedule) -> anyhow::Result<bool> {
     let is_earlier = |it: &Request| it.is_own() && it.steps().pause.is_some() && it.patch.backfill_request.is_empty();
-    let requests = Requests::until(server, id, is_earlier, Some(0)).await?.unwrap_or_default();
+    let requests = Requests::until(server, id, is_earlier, 0).await?.unwrap_or_default();
     let Some(span) = requests.overtaken() else { return Ok(false) };
     if let (until, true) = missed(server, id, schedule, span).await? {
         name_span(server, id, (span.0, until), "").await?;

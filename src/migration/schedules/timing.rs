@@ -73,7 +73,7 @@ pub async fn update(server: &Server, id: &str, schedule: &Schedule) -> Result<Op
         return Ok(None);
     }
     let has_written = |it: &Request| it.is_own() && it.steps() == steps;
-    let requests = Requests::until(server, id, has_written, Some(0)).await?.unwrap_or_default();
+    let requests = Requests::until(server, id, has_written, 0).await?.unwrap_or_default();
     let Some((own, later)) = requests.last(has_written) else {
         // The migration's own update leaves a count in the note, until the pause ends.
         return Ok((pause.is_some() && counted_until.is_none()).then_some(Update::ChangesTiming));

@@ -76,6 +76,7 @@ pub struct Server {
     pub(crate) findings: Arc<tokio::sync::Mutex<Findings>>,
     /// This command has found that an earlier one has not ended.
     was_interrupted: Arc<AtomicBool>,
+    pub(crate) connected_at: i64,
     /// Since when commands may have run of which the namespace's data has no record.
     unrecorded_since: Arc<OnceLock<i64>>,
     /// The least by which the clock of an Everstep cluster is ahead of this machine's, or `i64::MIN` if it has not told.
@@ -128,6 +129,7 @@ impl Server {
             replaces_queue_limits: false,
             findings: Arc::default(),
             was_interrupted: Arc::default(),
+            connected_at: crate::now(),
             unrecorded_since: Arc::default(),
             clock_lead: Arc::new(AtomicI64::new(i64::MIN)),
             format: None,
