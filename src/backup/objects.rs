@@ -190,12 +190,14 @@ impl SnapshotName {
 
     /// Decodes this snapshot's manifest. Returns `None` if it is damaged or belongs to another index.
     pub(super) fn manifest(&self, object: &[u8]) -> Option<SnapshotManifest> {
-        let encoded = match object.split_at_checked(CHECKSUM_FIELD.len() + blake3::OUT_LEN) {
-            Some((first, rest)) if first.ends_with(blake3::hash(rest).as_bytes()) => rest,
-            _ if object.starts_with(&CHECKSUM_FIELD) => return None,
-            _ => object,
+        let manifest = match object.strip_prefix(&CHECKSUM_FIELD) {
+            Some(rest) => {
+                let (hash, encoded) = rest.split_at_checked(blake3::OUT_LEN)?;
+                SnapshotManifest::decode(encoded).ok().filter(|_| blake3::hash(encoded) == *hash)?
+            }
+            // Without a checksum, only reading the rows of an unchecked snapshot shows that its manifest is whole.
+            None => SnapshotManifest::decode(object).ok().filter(|manifest| !manifest.is_checked)?,
         };
-        let manifest = SnapshotManifest::decode(encoded).ok()?;
         (manifest.last.as_ref()?.index == self.index && !manifest.files.is_empty()).then_some(manifest)
     }
 }
@@ -321,16 +323,17 @@ mod tests {
     #[test]
     fn no_flipped_bit_changes_a_manifest_unnoticed_and_old_versions_read_it() {
         let files = vec![SnapshotFile { name: "CURRENT".into(), size: 16, ..Default::default() }];
-        let manifest = SnapshotManifest { last: Some(Default::default()), files, ..Default::default() };
+        let manifest =
+            SnapshotManifest { last: Some(Default::default()), files, is_checked: true, ..Default::default() };
         let (name, object) = (SnapshotName { index: 0, time: 0 }, encode_manifest(&manifest));
         assert_eq!(SnapshotManifest::decode(&object[..]).as_ref(), Ok(&manifest));
-        for whole in [&object, &manifest.encode_to_vec()] {
-            assert_eq!(name.manifest(whole).as_ref(), Some(&manifest));
-        }
+        assert_eq!(name.manifest(&object).as_ref(), Some(&manifest));
+        let old = SnapshotManifest { is_checked: false, ..manifest };
+        assert_eq!(name.manifest(&old.encode_to_vec()), Some(old));
         for bit in 0..object.len() * 8 {
             let mut flipped = object.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
-            assert!(name.manifest(&flipped).is_none_or(|read| read == manifest), "bit {bit}");
+            assert_eq!(name.manifest(&flipped), None, "bit {bit}");
         }
     }
 
