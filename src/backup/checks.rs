@@ -12,7 +12,7 @@ use everstep_base::rate_limit::Pacer;
 use everstep_objectstore::Damaged;
 use everstep_storage::FileHash;
 use futures::TryStreamExt;
-use proto::everstep::peer::v1::{Entry, SnapshotFile, SnapshotManifest};
+use proto::everstep::peer::v1::{Entry, HashFunction, SnapshotFile, SnapshotManifest};
 use tokio::time::Instant;
 
 use super::objects::{file_path, LogName, SnapshotName};
@@ -73,6 +73,18 @@ pub(super) async fn read_file(
     Ok(hash.matches(file))
 }
 
+/// Returns whether a file that fails its check is whole, because a manifest without a checksum names the wrong hash function.
+pub(super) async fn has_other_hash(
+    storage: &Storage,
+    folder: &str,
+    manifest: &SnapshotManifest,
+    file: &SnapshotFile,
+) -> anyhow::Result<bool> {
+    let other = if file.hash_function() == HashFunction::Sha256 { HashFunction::Blake3 } else { HashFunction::Sha256 };
+    let file = SnapshotFile { hash_function: other.into(), ..file.clone() };
+    Ok(!manifest.is_checked && read_file(storage, folder, &file, |_| {}, &Pacer::unlimited()).await?)
+}
+
 /// Verifies snapshot files and remembers the intact ones, because consecutive snapshots share most of their files.
 pub(super) struct FileChecks {
     pacer: Pacer,
@@ -117,7 +129,7 @@ impl FileChecks {
             // Read a bad file a second time, because it may only have been corrupted in transit.
             if self.intact.contains_key(&path) || read().await? || read().await? {
                 self.intact.entry(path).or_insert_with(Instant::now);
-            } else {
+            } else if !has_other_hash(storage, folder, manifest, file).await? {
                 damaged.push(file_path(file));
             }
         }

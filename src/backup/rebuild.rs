@@ -10,7 +10,7 @@ use everstep_storage::{StorageConfig, StoreError};
 use futures::future::BoxFuture;
 use futures::{stream, StreamExt, TryStreamExt};
 
-use super::checks::{read_file, read_segment};
+use super::checks::{has_other_hash, read_file, read_segment};
 use super::objects::{file_path, SnapshotName};
 use super::{Storage, StoredCluster};
 
@@ -81,12 +81,15 @@ pub(super) async fn install(
             }
         };
         if !read_file(storage, folder, file, write, &Pacer::unlimited()).await? {
-            return Ok(Some(file_path(file)));
+            let is_whole = has_other_hash(storage, folder, manifest, file).await?;
+            return Ok(Some(if is_whole { snapshot.path() } else { file_path(file) }));
         }
         written?;
     }
     match blocking::in_place(|| replica.install(&receiver.finish()?)) {
         Err(StoreError::Corrupt { .. }) => Ok(Some(snapshot.path())),
+        // RocksDB misses a file whose name is damaged in a manifest without a checksum.
+        Err(error) if !manifest.is_checked && error.to_string().contains("No such file") => Ok(Some(snapshot.path())),
         installed => Ok(installed.map(|()| None)?),
     }
 }

@@ -82,6 +82,35 @@ async fn damage_behind_a_matching_hash_is_reported_and_justifies_no_pruning() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn damage_in_a_manifest_without_a_checksum_is_blamed_on_it_and_passed_over() {
+    let site = Site::start(|config| config.data_shards = 1).await;
+    for name in ["first", "second"] {
+        site.fill(name, 3).await;
+        site.create();
+    }
+    make_unchecked(&site);
+    let path = manifests(&site, 1).pop().expect("there are two");
+    let (whole, name) = (read(&path), path.file_name().expect("it has one").to_string_lossy());
+    for is_in_name in [true, false] {
+        let mut manifest = whole.clone();
+        let file = manifest.files.iter_mut().find(|file| file.name == "CURRENT").expect("RocksDB has it");
+        match is_in_name {
+            true => file.name = "CTRRENT".into(),
+            false => file.hash_function ^= 1,
+        }
+        fs_err::write(&path, manifest.encode_to_vec()).expect("written");
+        let verified = site.backup(&["verify"]);
+        assert!(
+            verified.text.contains(&format!("{name} is damaged")) && !verified.text.contains("files/"),
+            "{verified:?}"
+        );
+        let restored = site.backup(&["restore", "--config", &site.write_config(&is_in_name.to_string()).1]);
+        assert!(restored.is_ok, "{restored:?}");
+    }
+    site.node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_continuous_backup_replaces_them_long_before_the_next_snapshot_is_due() {
     let site = Site::start(|config| {
         config.backup.storage = Some(config.data_dir.with_file_name("backup").to_string_lossy().into());
