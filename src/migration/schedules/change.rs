@@ -70,8 +70,17 @@ async fn repeat_lost(
     if read.has_note() {
         outdated_note::name_overwritten(server, id, requests).await?;
     }
-    if let Some((dropped, lost)) = requests.lost_patch() {
-        name_repetition(server, id).await?;
+    if let Some((dropped, mut lost)) = requests.lost_patch() {
+        if dropped.may_have_run && (lost.trigger_immediately.is_some() || !lost.backfill_request.is_empty()) {
+            let finding = format!(
+                "{server} may have dropped a user's trigger or backfill of the schedule {id:?} for this command's request: repeat \
+                 it if it has no workflow"
+            );
+            uncertain::name(server, finding).await?;
+            lost = SchedulePatch { unpause: lost.unpause, ..Default::default() };
+        } else {
+            name_repetition(server, id).await?;
+        }
         request(server, id, lost, &dropped.repeated_identity(), &dropped.time.to_string()).await?;
         read = describe(server, id).await?.unwrap_or(read);
     }

@@ -38,6 +38,8 @@ pub struct Request {
     pub timing: Option<Timing>,
     /// Whether it is a patch that Temporal has dropped for a later one, or a migration's update whose conflict token was stale.
     pub is_dropped: bool,
+    /// A workflow task has failed after it. That has changed no state, but may have started the request's workflows.
+    pub may_have_run: bool,
     /// The requests of one workflow task have the same number.
     task: usize,
 }
@@ -54,7 +56,18 @@ impl Request {
             let (identity, patch) = (start.identity.clone(), SchedulePatch::default());
             // No other request can displace the creation, so it has a task of its own.
             let (is_update, task) = (true, task + 1);
-            return Some(Self { time, handled, identity, patch, is_update, state, timing, is_dropped: false, task });
+            return Some(Self {
+                time,
+                handled,
+                identity,
+                patch,
+                is_update,
+                state,
+                timing,
+                is_dropped: false,
+                may_have_run: false,
+                task,
+            });
         }
         let (_, signal, patch) = scheduler::request(event)?;
         let update = scheduler::decode::<FullUpdateRequest>(signal.input.as_ref());
@@ -68,7 +81,18 @@ impl Request {
             None if patch.pause.is_empty() => None,
             None => set(true, &patch.pause),
         };
-        Some(Self { time, handled, identity, patch, is_update, state, timing, is_dropped: false, task })
+        Some(Self {
+            time,
+            handled,
+            identity,
+            patch,
+            is_update,
+            state,
+            timing,
+            is_dropped: false,
+            may_have_run: false,
+            task,
+        })
     }
 
     pub fn is_own(&self) -> bool {
@@ -105,6 +129,8 @@ struct Task {
     number: usize,
     began: Option<i64>,
     is_start_next: bool,
+    /// Whether one of the later events shows that an earlier attempt of it has failed.
+    has_failed: bool,
 }
 
 /// Newest first.
@@ -199,10 +225,14 @@ impl Requests {
     fn add_event(&mut self, event: &HistoryEvent, task: &mut Task) {
         // A task that has failed or timed out has handled nothing. The start of a task directly precedes its completion.
         if task.is_start_next {
-            (task.number, task.began) = (task.number + 1, Some(time_of(event.event_time)));
+            (task.number, task.began, task.has_failed) = (task.number + 1, Some(time_of(event.event_time)), false);
         }
+        task.has_failed |=
+            matches!(event.event_type(), EventType::WorkflowTaskFailed | EventType::WorkflowTaskTimedOut);
         task.is_start_next = event.event_type() == EventType::WorkflowTaskCompleted;
-        Request::of(event, task.number, task.began).into_iter().for_each(|request| self.add_earlier(request));
+        if let Some(request) = Request::of(event, task.number, task.began) {
+            self.add_earlier(Request { may_have_run: task.has_failed, ..request });
+        }
     }
 
     /// A user's pause or unpause makes the migration's next update stale, and one of the same task, which handles patches first.
@@ -374,5 +404,6 @@ mod tests {
         let tasks = [WorkflowTaskStarted, WorkflowTaskTimedOut, WorkflowTaskStarted, WorkflowTaskCompleted];
         let all = read([unpause()].into_iter().chain(tasks.map(of_type)).chain([unpause()]).collect());
         assert_eq!([all[0].handled, all[1].handled], [None, Some(3 * SECOND)]);
+        assert_eq!([all[0].may_have_run, all[1].may_have_run], [false, true]);
     }
 }
