@@ -73,16 +73,22 @@ pub(super) async fn read_file(
     Ok(hash.matches(file))
 }
 
-/// Returns whether a file that fails its check is whole, because a manifest without a checksum names the wrong hash function.
-pub(super) async fn has_other_hash(
+/// Returns whether a file that fails its check is whole, because a manifest without a checksum has the wrong size or hash function.
+pub(super) async fn is_misdescribed(
     storage: &Storage,
     folder: &str,
     manifest: &SnapshotManifest,
     file: &SnapshotFile,
 ) -> anyhow::Result<bool> {
-    let other = if file.hash_function() == HashFunction::Sha256 { HashFunction::Blake3 } else { HashFunction::Sha256 };
-    let file = SnapshotFile { hash_function: other.into(), ..file.clone() };
-    Ok(!manifest.is_checked && read_file(storage, folder, &file, |_| {}, &Pacer::unlimited()).await?)
+    let stored = if manifest.is_checked { Vec::new() } else { storage.list(&format!("{folder}/files")).await? };
+    let Some(stored) = stored.iter().find(|it| it.name == hex::encode(&file.hash)) else { return Ok(false) };
+    for function in [HashFunction::Blake3, HashFunction::Sha256] {
+        let file = SnapshotFile { size: stored.bytes, hash_function: function.into(), ..file.clone() };
+        if read_file(storage, folder, &file, |_| {}, &Pacer::unlimited()).await? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Verifies snapshot files and remembers the intact ones, because consecutive snapshots share most of their files.
@@ -129,7 +135,7 @@ impl FileChecks {
             // Read a bad file a second time, because it may only have been corrupted in transit.
             if self.intact.contains_key(&path) || read().await? || read().await? {
                 self.intact.entry(path).or_insert_with(Instant::now);
-            } else if !has_other_hash(storage, folder, manifest, file).await? {
+            } else if !is_misdescribed(storage, folder, manifest, file).await? {
                 damaged.push(file_path(file));
             }
         }

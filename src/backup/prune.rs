@@ -262,8 +262,8 @@ mod tests {
         let storage = Storage::open(&folder.path().to_string_lossy()).expect("it exists");
         storage.write("1/files/aa", "rows".into()).await.expect("written");
         let ago = |days| Utc::now() - chrono::TimeDelta::days(days);
-        let file = std::fs::File::open(folder.path().join("1/files/aa")).expect("it exists");
-        file.set_modified(ago(2).into()).expect("it is ours");
+        let file = fs_err::File::open(folder.path().join("1/files/aa")).expect("it exists");
+        file.file().set_modified(ago(2).into()).expect("it is ours");
         let (whole, mut damaged) = <(ShardObjects, ShardObjects)>::default();
         damaged.snapshots.insert(BEFORE_ALL, None);
         for (objects, days, count) in [(&whole, 0, 1), (&whole, 7, 0), (&damaged, 0, 0)] {

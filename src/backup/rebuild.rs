@@ -10,7 +10,7 @@ use everstep_storage::{StorageConfig, StoreError};
 use futures::future::BoxFuture;
 use futures::{stream, StreamExt, TryStreamExt};
 
-use super::checks::{has_other_hash, read_file, read_segment};
+use super::checks::{is_misdescribed, read_file, read_segment};
 use super::objects::{file_path, SnapshotName};
 use super::{Storage, StoredCluster};
 
@@ -81,7 +81,7 @@ pub(super) async fn install(
             }
         };
         if !read_file(storage, folder, file, write, &Pacer::unlimited()).await? {
-            let is_whole = has_other_hash(storage, folder, manifest, file).await?;
+            let is_whole = is_misdescribed(storage, folder, manifest, file).await?;
             return Ok(Some(if is_whole { snapshot.path() } else { file_path(file) }));
         }
         written?;

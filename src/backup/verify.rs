@@ -61,8 +61,13 @@ fn object_count(objects: &ShardObjects) -> usize {
 
 async fn damaged_objects(storage: &Storage, folder: &str, objects: &ShardObjects) -> anyhow::Result<BTreeSet<String>> {
     let (mut checks, mut damaged) = (FileChecks::new(u64::MAX), BTreeSet::new());
-    for manifest in objects.snapshots.values().flatten() {
-        damaged.extend(checks.damaged(storage, folder, manifest).await?);
+    for (name, manifest) in objects.snapshots.iter().filter_map(|(name, manifest)| Some((name, manifest.as_ref()?))) {
+        let files = checks.damaged(storage, folder, manifest).await?;
+        if files.is_empty() && !manifest.is_checked && !manifest.files.iter().all(|file| objects.has_file(file)) {
+            // Its files are whole, but have other sizes than it says.
+            damaged.insert(name.path());
+        }
+        damaged.extend(files);
     }
     for &segment in objects.log.keys() {
         if read_segment(storage, folder, segment).await?.is_none() {

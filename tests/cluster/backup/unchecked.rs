@@ -91,12 +91,13 @@ async fn damage_in_a_manifest_without_a_checksum_is_blamed_on_it_and_passed_over
     make_unchecked(&site);
     let path = manifests(&site, 1).pop().expect("there are two");
     let (whole, name) = (read(&path), path.file_name().expect("it has one").to_string_lossy());
-    for is_in_name in [true, false] {
+    for field in ["name", "size", "hash function"] {
         let mut manifest = whole.clone();
         let file = manifest.files.iter_mut().find(|file| file.name == "CURRENT").expect("RocksDB has it");
-        match is_in_name {
-            true => file.name = "CTRRENT".into(),
-            false => file.hash_function ^= 1,
+        match field {
+            "name" => file.name = "CTRRENT".into(),
+            "size" => file.size += 1,
+            _ => file.hash_function ^= 1,
         }
         fs_err::write(&path, manifest.encode_to_vec()).expect("written");
         let verified = site.backup(&["verify"]);
@@ -104,7 +105,7 @@ async fn damage_in_a_manifest_without_a_checksum_is_blamed_on_it_and_passed_over
             verified.text.contains(&format!("{name} is damaged")) && !verified.text.contains("files/"),
             "{verified:?}"
         );
-        let restored = site.backup(&["restore", "--config", &site.write_config(&is_in_name.to_string()).1]);
+        let restored = site.backup(&["restore", "--config", &site.write_config(field).1]);
         assert!(restored.is_ok, "{restored:?}");
     }
     site.node.shutdown().await;
