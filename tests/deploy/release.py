@@ -108,6 +108,12 @@ class Release:
             flags += itertools.chain(*zip(("--tls-ca", "--tls-cert", "--tls-key"), self.certificates, strict=True))
         return self.run(EVERSTEP, *arguments, *flags, **options)
 
+    def observed_statefulset(self):
+        """Returns its status once the controller has seen its latest change."""
+        statefulset = self.get("apps:statefulsets/orders")
+        status = statefulset["status"]
+        return status.get("observedGeneration") == statefulset["metadata"]["generation"] and status
+
     def await_whole(self, *node_ids):
         """Waits until the rollout is complete and the cluster has exactly these members, each in its place.
 
@@ -115,11 +121,8 @@ class Release:
         """
 
         def is_rolled_out():
-            statefulset = self.get("apps:statefulsets/orders")
-            status = statefulset["status"]
-            return status.get("observedGeneration") == statefulset["metadata"]["generation"] and status.get(
-                "updatedReplicas"
-            ) == status["replicas"] == len(self.ready()) == len(node_ids)
+            status = self.observed_statefulset()
+            return status and status.get("updatedReplicas") == status["replicas"] == len(self.ready()) == len(node_ids)
 
         def is_whole():
             done = self.everstep("cluster", "status", "--json", succeeds=None)

@@ -116,7 +116,9 @@ def test_lost_volumes_never_make_a_second_cluster(release):
     # The first attempt cannot start, so the upgrade that mends it creates the cluster.
     release.helm("install", image={"repository": "mistyped"})
     release.upgrade(image={"repository": "everstep"})
-    release.kubectl("delete", "pod", *PODS)
+    until("the controller has seen the upgrade", release.observed_statefulset)
+    # The rollout may be replacing the last pod already.
+    release.kubectl("delete", "pod", *PODS, "--ignore-not-found")
     release.await_whole(1, 2, 3)
     release.write()
     until("the Job is complete", lambda: job_has(release, "Complete"))
