@@ -4,6 +4,7 @@
 //! read at the moment, or with these keys.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::time::Duration;
 
 use chrono::{DateTime, Utc};
@@ -16,7 +17,7 @@ use proto::everstep::peer::v1::{Entry, HashFunction, SnapshotFile, SnapshotManif
 use tokio::time::Instant;
 
 use super::objects::{file_path, LogName, SnapshotName};
-use super::{log_segment, Storage, StoredCluster};
+use super::{log_segment, unchecked, Storage, StoredCluster};
 
 /// How long a snapshot file that was found intact is trusted without being read again, unless it is rewritten.
 const TRUSTED_FOR: Duration = Duration::from_secs(24 * 3600);
@@ -36,7 +37,7 @@ pub(super) async fn is_whole_segment(storage: &Storage, folder: &str, name: LogN
 }
 
 /// Returns the paths of the missing or damaged segments among those that lead from a snapshot to a moment.
-pub(super) async fn damaged_log(
+async fn damaged_log(
     storage: &Storage,
     cluster: &StoredCluster,
     (shard, snapshot): (usize, SnapshotName),
@@ -118,6 +119,30 @@ impl FileChecks {
         }
         *before = now;
         Ok(())
+    }
+
+    /// Reads all that leads from some snapshots to a moment, and returns the shards and paths of what is missing or damaged. Returns
+    /// `None` if one of them is unchecked, and there is no `scratch` folder in which to read its rows.
+    pub(super) async fn damaged_until(
+        &mut self,
+        storage: &Storage,
+        cluster: &StoredCluster,
+        (bases, moment): (Vec<(usize, SnapshotName)>, i64),
+        scratch: Option<&Path>,
+    ) -> anyhow::Result<Option<Vec<(usize, String)>>> {
+        let mut found = Vec::new();
+        for base @ (shard, _) in bases {
+            let folder = cluster.folder(shard);
+            let mut paths = match (cluster.manifest(base), scratch) {
+                (None, _) => Vec::new(),
+                (Some(manifest), _) if manifest.is_checked => self.damaged(storage, &folder, manifest).await?,
+                (Some(_), Some(scratch)) => Vec::from_iter(unchecked::damage(storage, cluster, base, scratch).await?),
+                (Some(_), None) => return Ok(None),
+            };
+            paths.extend(damaged_log(storage, cluster, base, moment).await?);
+            found.extend(paths.into_iter().map(|path| (shard, path)));
+        }
+        Ok(Some(found))
     }
 
     /// Returns the paths of a snapshot's files that are missing or damaged.

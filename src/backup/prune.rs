@@ -11,9 +11,9 @@ use anyhow::ensure;
 use chrono::{DateTime, Utc};
 use everstep_base::boxed;
 
-use super::checks::{damaged_log, FileChecks};
+use super::checks::FileChecks;
 use super::objects::{file_path, ShardObjects, SnapshotName, CLUSTER};
-use super::{unchecked, Problem, Storage, StoredCluster, TimeRange};
+use super::{Problem, Storage, StoredCluster, TimeRange};
 
 /// Minimum age at which a file that no manifest refers to is deleted. A younger file may belong to a snapshot that is
 /// still being copied, because the manifest is stored last.
@@ -100,18 +100,9 @@ async fn intact_snapshots_to_keep(
         if cluster.shards.iter().zip(&kept).all(|(objects, kept)| unused(objects, *kept, oldest).is_empty()) {
             return Ok(Some(kept));
         }
-        let mut found = Vec::new();
-        for base @ (shard, _) in bases {
-            let folder = cluster.folder(shard);
-            let mut paths = match (cluster.manifest(base), scratch) {
-                (None, _) => Vec::new(),
-                (Some(manifest), _) if manifest.is_checked => checks.damaged(storage, &folder, manifest).await?,
-                (Some(_), Some(scratch)) => Vec::from_iter(unchecked::damage(storage, cluster, base, scratch).await?),
-                (Some(_), None) => return Ok(None),
-            };
-            paths.extend(damaged_log(storage, cluster, base, moment).await?);
-            found.extend(paths.into_iter().map(|path| (shard, path)));
-        }
+        let Some(found) = checks.damaged_until(storage, cluster, (bases, moment), scratch).await? else {
+            return Ok(None);
+        };
         if found.is_empty() {
             return Ok(Some(kept));
         }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use everstep_objectstore::Damaged;
 
 use super::catalog::read_progress;
-use super::checks::{damaged_log, is_whole_segment};
+use super::checks::is_whole_segment;
 use super::copies::Copies;
 use super::log_copy::LogCopy;
 use super::objects::{Description, LogName, CLUSTER};
@@ -106,15 +106,15 @@ impl Copies {
         checks.forget_rewritten(&self.storage, &folder).await?;
         let damaged = checks.damaged(&self.storage, &folder, &manifest).await?;
         drop(checks);
-        self.delete_damaged(shard, damaged).await
-    }
-
-    async fn delete_damaged(&self, shard: usize, paths: Vec<String>) -> anyhow::Result<()> {
-        for path in paths {
-            tracing::error!(shard, path, "a file of the backup is lost or damaged");
-            self.delete(shard, &path).await?;
+        for path in damaged {
+            self.delete_damaged(shard, path).await?;
         }
         Ok(())
+    }
+
+    async fn delete_damaged(&self, shard: usize, path: String) -> anyhow::Result<()> {
+        tracing::error!(shard, path, "a file of the backup is lost or damaged");
+        self.delete(shard, &path).await
     }
 
     /// Verifies the log segments after the newest snapshot, and copies lost entries again if a node still has them.
@@ -166,17 +166,14 @@ impl Copies {
         Ok(())
     }
 
-    /// Reads all that a shard needs for a moment, and returns whether it is whole. Deletes the damaged objects.
+    /// Reads all that a shard needs for a moment, and returns whether it is known to be whole. Deletes the damaged objects.
     async fn check_moment(&self, shard: usize, moment: i64) -> anyhow::Result<bool> {
-        let Some(bases) = self.known().stored.bases_of([shard], moment) else { return Ok(false) };
-        let (stored, mut is_whole) = (self.known().stored.clone(), true);
-        for base @ (shard, _) in bases {
-            let mut damaged = damaged_log(&self.storage, &stored, base, moment).await?;
-            if let Some(manifest) = stored.manifest(base) {
-                damaged.extend(self.checks.lock().await.damaged(&self.storage, &self.folder(shard), manifest).await?);
-            }
-            is_whole &= damaged.is_empty();
-            self.delete_damaged(shard, damaged).await?;
+        let stored = self.known().stored.clone();
+        let Some(bases) = stored.bases_of([shard], moment) else { return Ok(false) };
+        let found = self.checks.lock().await.damaged_until(&self.storage, &stored, (bases, moment), None).await?;
+        let is_whole = found.as_ref().is_some_and(Vec::is_empty);
+        for (shard, path) in found.unwrap_or_default() {
+            self.delete_damaged(shard, path).await?;
         }
         Ok(is_whole)
     }

@@ -108,6 +108,33 @@ async fn damage_in_a_manifest_without_a_checksum_is_blamed_on_it_and_passed_over
         let restored = site.backup(&["restore", "--config", &site.write_config(field).1]);
         assert!(restored.is_ok, "{restored:?}");
     }
+
+    let (membership, terms) = ("damaged".into(), "damaged".into());
+    fs_err::write(&path, SnapshotManifest { membership, terms, ..whole }.encode_to_vec()).expect("written");
+    let (config, path) = site.write_config("unused");
+    let restored = site.backup(&["restore", "--config", &path]);
+    assert!(
+        restored.is_ok && !restored.text.contains("is damaged"),
+        "a restore reads both from the rows: {restored:?}"
+    );
+    let node = Node::start(config).await.expect("it starts");
+    assert!(exists(&node, &site.namespace.id, "second-2").await);
+    tokio::join!(node.shutdown(), site.node.shutdown());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_unchecked_snapshot_does_not_stand_in_for_an_incomplete_one() {
+    let site = Site::start(|config| config.data_shards = 1).await;
+    for name in ["first", "second"] {
+        site.fill(name, 3).await;
+        site.create();
+    }
+    make_unchecked(&site);
+    let snapshots = manifests(&site, 1);
+    damage(&snapshots[0]);
+    fs_err::write(&snapshots[1], []).expect("written");
+    site.create();
+    assert!(snapshots[1].exists());
     site.node.shutdown().await;
 }
 
