@@ -193,6 +193,7 @@ pub(super) async fn check(migration: &Arc<Migration>) -> anyhow::Result<Report> 
     report.count("closed_runs", migration.source.count_runs("").await? - report.counted("open_runs"));
 
     survey::the_rest(migration, &mut report).await?;
+    settings::check_export(migration, &mut report).await?;
     messages::check(&migration.source, &mut report).await?;
     Ok(report.conclude(
         "Everything can be moved, with the losses that the notes name.",

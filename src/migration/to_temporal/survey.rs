@@ -164,7 +164,6 @@ pub async fn the_rest(migration: &Migration, report: &mut Report) -> anyhow::Res
     if report.counted("worker_deployments") > 0 {
         report.note("versions of worker deployments lose their metadata and their state of drainage");
     }
-    settings::check_export(migration, report).await?;
     report.count("search_attributes", settings::search_attributes(source).await?.unwrap_or_default().len());
     endpoints::check(migration, report).await?;
     crate::dropped::report(migration, &Default::default(), &Default::default(), report).await?;
