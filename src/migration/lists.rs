@@ -4,9 +4,10 @@
 use bytes::Bytes;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
-use proto::temporal::api::filter::v1::StartTimeFilter;
+use proto::temporal::api::filter::v1::{StartTimeFilter, WorkflowTypeFilter};
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use proto::temporal::api::workflowservice::v1 as api;
+use proto::temporal::api::workflowservice::v1::list_closed_workflow_executions_request::Filters;
 use statemachine::time::{timestamp, DAY};
 
 use crate::server::{Failed, Server, LIST_PAGE};
@@ -22,7 +23,7 @@ pub type Pages<'s> = BoxStream<'s, Result<Vec<WorkflowExecutionInfo>, Failed>>;
 enum Selection {
     Query(String),
     Open,
-    ClosedSince(i64),
+    Closed { since: i64, of_type: Option<&'static str> },
 }
 
 impl Server {
@@ -38,17 +39,22 @@ impl Server {
     pub fn closed_since(&self, time: i64) -> Pages<'_> {
         match self.has_queries {
             true => self.list_runs(&format!("CloseTime >= '{}' AND ExecutionStatus != 'Running'", rfc3339(time))),
-            false => self.pages(Selection::ClosedSince(time)),
+            false => self.pages(Selection::Closed { since: time, of_type: None }),
         }
+    }
+
+    /// Returns the closed runs of one of Temporal's own workflow types, which only standard visibility lists like this.
+    pub(crate) fn closed_system_runs(&self, workflow_type: &'static str, since: i64) -> Pages<'_> {
+        self.pages(Selection::Closed { since, of_type: Some(workflow_type) })
     }
 
     fn pages(&self, selection: Selection) -> Pages<'_> {
         let next = move |(selection, token): (Selection, Option<Bytes>)| async move {
             let Some(token) = token else { return Ok(None) };
             let (mut page, next) = self.page(selection.clone(), token).await?;
-            page.retain(|run| {
-                self.has_queries || run.r#type.as_ref().is_none_or(|it| !it.name.starts_with(SYSTEM_TYPE_PREFIX))
-            });
+            if matches!(selection, Selection::Open | Selection::Closed { of_type: None, .. }) {
+                page.retain(|run| run.r#type.as_ref().is_none_or(|it| !it.name.starts_with(SYSTEM_TYPE_PREFIX)));
+            }
             Ok(Some((page, (selection, Some(next).filter(|token| !token.is_empty())))))
         };
         stream::try_unfold((selection, Some(Bytes::new())), next).boxed()
@@ -79,13 +85,13 @@ impl Server {
                 };
                 self.call(request).await.map(|page| (page.executions, page.next_page_token))
             }
-            Selection::ClosedSince(time) => {
+            Selection::Closed { since: time, of_type } => {
                 let request = api::ListClosedWorkflowExecutionsRequest {
                     namespace,
                     maximum_page_size,
                     next_page_token,
                     start_time_filter: since(time),
-                    filters: None,
+                    filters: of_type.map(|name| Filters::TypeFilter(WorkflowTypeFilter { name: name.into() })),
                 };
                 self.call(request).await.map(|page| (page.executions, page.next_page_token))
             }

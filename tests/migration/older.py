@@ -8,6 +8,7 @@ from servers import PATIENCE
 from temporalio.api.workflowservice import v1 as api
 
 NEED_ADVANCED_VISIBILITY = {"CountWorkflowExecutions", "ListWorkflowExecutions", "ListBatchOperations"}
+SCHEDULER = "temporal-sys-scheduler-workflow"
 NEWER_CALLS = ("Nexus", "ActivityExecution", "Deployment", "Versioning", "WorkflowRules")
 NEWER_FIELDS = {
     "DescribeWorkflowExecutionResponse": ["workflow_extended_info"],
@@ -66,6 +67,8 @@ class Older(Relay):
         method = path.split("/")[-1]
         if method in NEED_ADVANCED_VISIBILITY:
             call.abort(grpc.StatusCode.INVALID_ARGUMENT, "Operation not supported. Please use on Elasticsearch")
+        if method == "ListClosedWorkflowExecutions" and SCHEDULER.encode() in request:
+            return self.list_closed_schedulers(api.ListClosedWorkflowExecutionsRequest.FromString(request))
         answer = super().relay(path, request, call)
         if "WorkflowService" not in path:
             return answer
@@ -74,3 +77,14 @@ class Older(Relay):
         if method == "GetSystemInfo":
             message.server_version = self.version
         return message.SerializeToString()
+
+    def list_closed_schedulers(self, request):
+        """Only advanced visibility hides them from that list."""
+        query = (
+            f"TemporalNamespaceDivision = 'TemporalScheduler' AND WorkflowType = '{request.type_filter.name}'"
+            f" AND CloseTime >= '{request.start_time_filter.earliest_time.ToJsonString()}'"
+        )
+        listed = api.WorkflowServiceStub(self.channel).ListWorkflowExecutions(
+            api.ListWorkflowExecutionsRequest(namespace=request.namespace, query=query)
+        )
+        return api.ListClosedWorkflowExecutionsResponse(executions=listed.executions).SerializeToString()

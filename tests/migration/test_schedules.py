@@ -13,11 +13,12 @@ import grpc
 import pytest
 from by_hand import COMPLETE, run_task
 from held import Held, Kept
-from older import Relay
+from older import Older, Relay
 from servers import PATIENCE, Commands, Everstep, Temporal, copy_again, eventually, namespaces
 from temporalio import client as sdk
 from temporalio.api.workflowservice.v1 import (
     DescribeScheduleRequest,
+    GetWorkflowExecutionHistoryReverseResponse,
     PatchScheduleRequest,
     PollWorkflowTaskQueueRequest,
     SignalWorkflowExecutionRequest,
@@ -76,6 +77,10 @@ class BetweenRuns(Relay):
         return b"" if path.endswith("ListSchedules") else super().relay(path, request, call)
 
 
+class OlderBetweenRuns(BetweenRuns, Older):
+    pass
+
+
 class RolledOver(Relay):
     """Follows the first patch of a resumption with a user's stale update, and lets the scheduler continue as new."""
 
@@ -93,6 +98,20 @@ class RolledOver(Relay):
         service.SignalWorkflowExecution(SignalWorkflowExecutionRequest(namespace=own.namespace, **signal))
         service.DescribeSchedule(DescribeScheduleRequest(**ids))
         return answer
+
+
+class TimedOut(Relay):
+    """Shows a workflow task of the scheduler as timed out, once that has started the workflows of a backfill."""
+
+    is_due = False
+
+    def relay(self, path, request, call):
+        answer = super().relay(path, request, call)
+        self.is_due |= path.endswith("PatchSchedule") and LAST_PATCH in request
+        if not self.is_due or not path.endswith("GetWorkflowExecutionHistoryReverse"):
+            return answer
+        failure = {"events": [{"event_type": "EVENT_TYPE_WORKFLOW_TASK_TIMED_OUT", "event_time": datetime.now(UTC)}]}
+        return GetWorkflowExecutionHistoryReverseResponse(history=failure).SerializeToString() + answer
 
 
 class Slow(Relay):
@@ -184,8 +203,18 @@ async def a_delayed_resumption_skips_no_time_with_jitter(case):
 async def a_long_pause_skips_no_time_with_jitter(case):
     await case.pause(jitter=EVERY)
     await asyncio.sleep(20)
-    await case.commands.run(*UNDO)
+    paused = (await case.times())[-1]
+    passed = paused + (datetime.now(UTC) - paused) // EVERY * EVERY - EVERY
+    assert "not checked" not in await case.commands.run(*UNDO)
+    await case.client.get_workflow_handle(f"job-{passed:%Y-%m-%dT%H:%M:%SZ}").describe()
     await case.assert_each_time_has_run_once()
+
+
+async def a_failure_of_the_scheduler_during_the_backfill_is_named(case):
+    await case.pause()
+    with TimedOut(case.source) as relay:
+        assert "may repeat or skip times" in await Commands(case.target, relay, case.namespace, TRUST).run(*UNDO, code=1)
+    await case.commands.run(*UNDO, "--force", ACKNOWLEDGE)
 
 
 async def an_export_skips_no_time_with_jitter(case):
@@ -571,12 +600,16 @@ async def continue_as_new(case):
     await eventually(has_continued)
 
 
-async def so_is_one_that_is_not_listed_between_two_runs_of_its_scheduler(case):
+async def so_is_one_that_is_not_listed_between_two_runs_of_its_scheduler(case, kind=BetweenRuns):
     await case.pause()
     await continue_as_new(case)
-    with BetweenRuns(case.source) as relay:
+    with kind(case.source) as relay:
         await Commands(case.target, relay, case.namespace, TRUST).run(*UNDO)
     assert not (await case.state()).paused
+
+
+async def so_is_such_a_one_with_standard_visibility(case):
+    await so_is_one_that_is_not_listed_between_two_runs_of_its_scheduler(case, OlderBetweenRuns)
 
 
 async def so_is_one_whose_workflow_task_has_failed_once(case):
@@ -832,9 +865,13 @@ async def the_target_takes_no_time_again_that_jitter_has_delayed_less(case):
     await case.commands.run(*FINISH)
     target = await Client.connect(case.target.address, namespace=case.namespace)
     for schedule in map(target.get_schedule_handle, names):
+
+        async def each_used_action_has_started(schedule=schedule):
+            described = await schedule.describe()
+            return described.info.num_actions + described.schedule.state.remaining_actions == 1000
+
         await schedule.pause()
-        described = await schedule.describe()
-        assert described.info.num_actions + described.schedule.state.remaining_actions == 1000
+        await eventually(each_used_action_has_started)
 
 
 async def a_failure_between_the_requests_of_undo_pauses_the_schedule(case):
@@ -1323,6 +1360,7 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         a_delayed_resumption_skips_no_time,
         a_delayed_resumption_skips_no_time_with_jitter,
         a_long_pause_skips_no_time_with_jitter,
+        a_failure_of_the_scheduler_during_the_backfill_is_named,
         a_move_back_repeats_no_time_that_everstep_delays_more,
         a_further_move_repeats_no_time_that_everstep_delays_more,
         a_finish_that_is_given_up_does_not_wait_for_a_delayed_time,
@@ -1353,6 +1391,7 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         a_schedule_is_paused_again_after_its_limit_was_lowered,
         a_schedule_that_is_not_found_once_is_resumed,
         so_is_one_that_is_not_listed_between_two_runs_of_its_scheduler,
+        so_is_such_a_one_with_standard_visibility,
         so_is_one_whose_workflow_task_has_failed_once,
         a_finish_completes_an_interrupted_resumption,
         a_trigger_during_the_pause_hides_no_time,

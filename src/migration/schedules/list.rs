@@ -1,7 +1,6 @@
 //! Lists the schedules of a namespace.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use futures::TryStreamExt;
 use proto::temporal::api::workflowservice::v1::ListSchedulesRequest;
@@ -15,20 +14,11 @@ use crate::{now, rfc3339, runs};
 const PAGE: i32 = 1000;
 /// How long Temporal's lists may lack the next run of a workflow whose previous run they show as closed.
 const GAP_MAX: i64 = MINUTE;
-/// Where no query finds those, the pause before the schedules are listed again. Such a gap usually lasts milliseconds.
-const SECOND_LISTING: Duration = Duration::from_millis(500);
 
 /// Returns the ids in order.
 pub async fn ids(server: &Server) -> Result<Vec<String>, Failed> {
     let (began, mut ids) = (now(), listed(server).await?);
-    let others = match continued_since(server, began - GAP_MAX).await? {
-        Some(continued) => continued,
-        None => {
-            tokio::time::sleep(SECOND_LISTING).await;
-            listed(server).await?
-        }
-    };
-    for id in &others - &ids {
+    for id in &continued_since(server, began - GAP_MAX).await? - &ids {
         if exists(server, &id).await? {
             ids.insert(id);
         }
@@ -50,21 +40,19 @@ async fn listed(server: &Server) -> Result<BTreeSet<String>, Failed> {
     }
 }
 
-/// Returns the schedules whose scheduler has continued as new, if the server tells. Temporal's list lacks them between the two runs.
-async fn continued_since(server: &Server, time: i64) -> Result<Option<BTreeSet<String>>, Failed> {
+/// Returns the schedules whose scheduler has continued as new. Temporal's list lacks them between the two runs.
+async fn continued_since(server: &Server, time: i64) -> Result<BTreeSet<String>, Failed> {
     if server.is_everstep() {
-        return Ok(Some(BTreeSet::new()));
-    } else if !server.has_queries {
-        return Ok(None);
+        return Ok(BTreeSet::new());
     }
-    let query = format!(
-        "TemporalNamespaceDivision = 'TemporalScheduler' AND ExecutionStatus = 'ContinuedAsNew' AND CloseTime > '{}'",
-        rfc3339(time)
-    );
-    match server.list_runs(&query).try_concat().await {
-        Err(failed) if failed.is_about_item() || failed.is_not_offered() => Ok(None),
-        listed => Ok(Some(listed?.iter().filter_map(|run| scheduler::schedule_of(&runs::execution(run))).collect())),
-    }
+    let closed = match server.has_queries {
+        true => server.list_runs(&format!(
+            "TemporalNamespaceDivision = 'TemporalScheduler' AND ExecutionStatus = 'ContinuedAsNew' AND CloseTime > '{}'",
+            rfc3339(time)
+        )),
+        false => server.closed_system_runs(scheduler::WORKFLOW_TYPE, time),
+    };
+    Ok(closed.try_concat().await?.iter().filter_map(|run| scheduler::schedule_of(&runs::execution(run))).collect())
 }
 
 async fn exists(server: &Server, id: &str) -> Result<bool, Failed> {

@@ -8,7 +8,9 @@ use proto::temporal::api::schedule::v1::SchedulePatch;
 use tokio::time::{sleep, Instant};
 
 use super::note::Steps;
-use super::{change, describe, jitter, overlap, remains_after, resume, taken_over, Pause, Schedule, STEPS_MAX};
+use super::{
+    backfill, change, describe, jitter, overlap, remains_after, resume, taken_over, Pause, Schedule, STEPS_MAX,
+};
 use crate::server::{Failed, Server};
 use crate::{now, uncertain};
 
@@ -43,6 +45,9 @@ pub async fn pause(server: &Server, id: &str) -> anyhow::Result<Option<Schedule>
         let may_be_taken_over = !schedule.has_note() && !schedule.is_as_created();
         if may_be_taken_over && taken_over::name(server, id, &schedule, had_note).await?.is_some() {
             continue;
+        }
+        if may_be_taken_over && (had_note || server.interrupted_since().is_some()) {
+            backfill::check(server, id).await?;
         }
         uncertain::require_no_new(server).await?;
         require_possible(server, id, &schedule).await?;

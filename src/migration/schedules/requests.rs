@@ -24,6 +24,7 @@ const CROSSING_MAX: i64 = 30 * SECOND;
 /// Leaves room below the 255 bytes that Temporal often allows.
 const IDENTITY_BYTES_MAX: usize = 200;
 
+#[derive(Default)]
 pub struct Request {
     pub time: i64,
     /// When the workflow task that has handled it began.
@@ -40,6 +41,8 @@ pub struct Request {
     pub is_dropped: bool,
     /// A workflow task has failed after it. That has changed no state, but may have started the request's workflows.
     pub may_have_run: bool,
+    /// Any later workflow task or start of a workflow has failed.
+    pub precedes_failure: bool,
     /// The requests of one workflow task have the same number.
     task: usize,
 }
@@ -47,27 +50,15 @@ pub struct Request {
 impl Request {
     fn of(event: &HistoryEvent, task: usize, handled: Option<i64>) -> Option<Self> {
         let state_of = |schedule: Option<Definition>| Some(schedule.and_then(|it| it.state).unwrap_or_default());
-        let time = time_of(event.event_time);
+        let common = Self { time: time_of(event.event_time), handled, task, ..Default::default() };
         if let Some(Attributes::WorkflowExecutionStartedEventAttributes(start)) = &event.attributes {
             // An export creates its schedules as paused by the migration, and a user may create one anew as paused.
             let created = scheduler::decode::<StartScheduleArgs>(start.input.as_ref());
             let definition = created.filter(|_| start.continued_execution_run_id.is_empty())?.schedule;
             let (timing, state) = (definition.as_ref().map(Timing::of), state_of(definition));
-            let (identity, patch) = (start.identity.clone(), SchedulePatch::default());
+            let identity = start.identity.clone();
             // No other request can displace the creation, so it has a task of its own.
-            let (is_update, task) = (true, task + 1);
-            return Some(Self {
-                time,
-                handled,
-                identity,
-                patch,
-                is_update,
-                state,
-                timing,
-                is_dropped: false,
-                may_have_run: false,
-                task,
-            });
+            return Some(Self { identity, is_update: true, state, timing, task: task + 1, ..common });
         }
         let (_, signal, patch) = scheduler::request(event)?;
         let update = scheduler::decode::<FullUpdateRequest>(signal.input.as_ref());
@@ -81,18 +72,7 @@ impl Request {
             None if patch.pause.is_empty() => None,
             None => set(true, &patch.pause),
         };
-        Some(Self {
-            time,
-            handled,
-            identity,
-            patch,
-            is_update,
-            state,
-            timing,
-            is_dropped: false,
-            may_have_run: false,
-            task,
-        })
+        Some(Self { identity, patch, is_update, state, timing, ..common })
     }
 
     pub fn is_own(&self) -> bool {
@@ -102,6 +82,15 @@ impl Request {
     /// Returns whether it is a patch of the migration that Temporal has not dropped.
     pub fn is_own_patch(&self) -> bool {
         self.is_own() && !self.is_update && !self.is_dropped
+    }
+
+    /// Returns whether it begins a migration's pause.
+    pub fn is_own_pause(&self) -> bool {
+        let steps = self.steps();
+        self.is_own()
+            && steps.pause.is_some()
+            && steps.counted_until.is_none()
+            && self.patch.backfill_request.is_empty()
     }
 
     /// Returns the identity with which a migration repeats it.
@@ -133,9 +122,13 @@ struct Task {
     has_failed: bool,
 }
 
-/// Newest first.
 #[derive(Default)]
-pub struct Requests(Vec<Request>);
+pub struct Requests {
+    /// Newest first.
+    all: Vec<Request>,
+    /// Whether the events that were read include a failure of the scheduler.
+    has_failure: bool,
+}
 
 impl Requests {
     /// Reads back to `since`, or with 0 the scheduler's whole latest run. Includes earlier runs as far as they have the latest request
@@ -203,7 +196,7 @@ impl Requests {
             maximum_page_size: PAGE,
             ..Default::default()
         };
-        let mut task = Task { number: self.0.last().map_or(0, |request| request.task + 1), ..Default::default() };
+        let mut task = Task { number: self.all.last().map_or(0, |request| request.task + 1), ..Default::default() };
         loop {
             let page = match server.call(read.clone()).await {
                 Err(failed) if failed.is_missing() || failed.is_about_item() => return Ok(None),
@@ -227,11 +220,11 @@ impl Requests {
         if task.is_start_next {
             (task.number, task.began, task.has_failed) = (task.number + 1, Some(time_of(event.event_time)), false);
         }
-        task.has_failed |=
-            matches!(event.event_type(), EventType::WorkflowTaskFailed | EventType::WorkflowTaskTimedOut);
+        task.has_failed |= scheduler::is_failed_task(event);
+        self.has_failure |= task.has_failed || scheduler::is_failed_start(event);
         task.is_start_next = event.event_type() == EventType::WorkflowTaskCompleted;
         if let Some(request) = Request::of(event, task.number, task.began) {
-            self.add_earlier(Request { may_have_run: task.has_failed, ..request });
+            self.add_earlier(Request { may_have_run: task.has_failed, precedes_failure: self.has_failure, ..request });
         }
     }
 
@@ -239,31 +232,37 @@ impl Requests {
     fn add_earlier(&mut self, mut request: Request) {
         let is_own_update = |it: &Request| it.is_own() && it.is_update;
         let is_toggle = |it: &Request| !it.is_own() && !it.is_update && !it.is_dropped && it.state.is_some();
-        let mut of_task = self.0.iter().rev().take_while(|later| later.task == request.task);
+        let mut of_task = self.all.iter().rev().take_while(|later| later.task == request.task);
         request.is_dropped = match request.is_update {
             true => is_own_update(&request) && of_task.any(is_toggle),
             false => of_task.any(|later| !later.is_update),
         };
-        let next = self.0.iter_mut().rev().find(|later| later.state.is_some());
+        let next = self.all.iter_mut().rev().find(|later| later.state.is_some());
         next.filter(|next| is_toggle(&request) && is_own_update(next)).into_iter().for_each(|it| it.is_dropped = true);
-        self.0.push(request);
+        self.all.push(request);
     }
 
     /// Returns the latest request that is wanted, and those that have followed it.
     pub fn last(&self, is_wanted: impl Fn(&Request) -> bool) -> Option<(&Request, &[Request])> {
-        let at = self.0.iter().position(is_wanted)?;
-        Some((&self.0[at], &self.0[..at]))
+        let at = self.all.iter().position(is_wanted)?;
+        Some((&self.all[at], &self.all[..at]))
+    }
+
+    /// Returns the migration's requests since its latest pause, unless they are known to have had no effect.
+    pub fn own_since_pause(&self) -> impl Iterator<Item = &Request> {
+        let since_pause = self.all.iter().take_while(|it| !it.is_own_pause());
+        since_pause.filter(|it| it.is_own() && (!it.is_dropped || it.may_have_run))
     }
 
     fn patches(&self) -> impl Iterator<Item = &Request> {
-        self.0.iter().filter(|request| !request.is_update)
+        self.all.iter().filter(|request| !request.is_update)
     }
 
     /// Returns the note of the pause that a user has asked for last, if a migration's request has followed it.
     pub fn overwritten_pause(&self) -> Option<&str> {
         // A user's update may pass a migration's pause on.
         let mut states =
-            self.0.iter().filter_map(|it| Some((it.is_own() || it.steps().pause.is_some(), it.state.as_ref()?)));
+            self.all.iter().filter_map(|it| Some((it.is_own() || it.steps().pause.is_some(), it.state.as_ref()?)));
         states.next().filter(|(is_own, _)| *is_own)?;
         states.find(|(is_own, _)| !is_own).filter(|(_, state)| state.paused).map(|(_, state)| state.notes.as_str())
     }
@@ -271,7 +270,7 @@ impl Requests {
     /// If a user has ended the pause just before the migration's latest backfill of it, returns the span after that backfill in which
     /// the schedule may have skipped times.
     pub fn overtaken(&self) -> Option<Span> {
-        let mut all = self.0.iter().filter(|it| !(it.is_own() && it.is_dropped));
+        let mut all = self.all.iter().filter(|it| !(it.is_own() && it.is_dropped));
         let own = all.find(|it| it.is_own() && !it.is_repeated_pause()).filter(|it| !it.is_update)?;
         let going_on = own.steps().pause.filter(|_| !own.patch.backfill_request.is_empty());
         let after = own.steps().resumed_after.or(going_on.map(|pause| pause.taken_until))?;
@@ -286,13 +285,13 @@ impl Requests {
     pub fn outdated_note(&self) -> Option<i64> {
         let (own, _) = self.last(Request::is_own_patch)?;
         let step = |it: Steps| (it.pause, it.resumed_after);
-        let updates = self.0.iter().take_while(|it| it.task <= own.task).filter(|it| it.is_update && !it.is_own());
+        let updates = self.all.iter().take_while(|it| it.task <= own.task).filter(|it| it.is_update && !it.is_own());
         updates.map(Request::steps_in_note).filter(|it| step(*it) != step(own.steps())).filter_map(Steps::after).min()
     }
 
     /// Likewise for the updates just before that patch, which has replaced their note but not their limit.
     pub fn overwritten_note(&self) -> Option<i64> {
-        let earlier = &self.0[self.0.iter().position(Request::is_own_patch)? + 1..];
+        let earlier = &self.all[self.all.iter().position(Request::is_own_patch)? + 1..];
         let step = earlier.iter().position(|it| it.is_own() && !it.is_dropped);
         let updates = earlier[..step.unwrap_or(earlier.len())].iter().filter(|it| it.is_update && !it.is_own());
         let current = step.map(|at| earlier[at].steps());
@@ -301,7 +300,7 @@ impl Requests {
 
     /// Returns since when only the migration has set the schedule's state.
     pub fn own_since(&self) -> Option<i64> {
-        let states = self.0.iter().filter(|request| request.state.is_some());
+        let states = self.all.iter().filter(|request| request.state.is_some());
         states.take_while(|request| request.is_own()).last().map(|request| request.time)
     }
 
@@ -323,14 +322,14 @@ impl Requests {
     }
 
     fn dropped(&self, is_update: bool) -> Option<&Request> {
-        let of_kind = self.0.iter().filter(|request| request.is_update == is_update);
+        let of_kind = self.all.iter().filter(|request| request.is_update == is_update);
         let mut earlier = of_kind.skip_while(|request| !request.is_own());
         let task = earlier.next()?.task;
         earlier.next().filter(|request| request.task == task && !request.is_own())
     }
 
     pub fn has_users_update(&self, since: i64) -> bool {
-        self.0.iter().any(|it| it.is_update && !it.is_own() && it.time > since)
+        self.all.iter().any(|it| it.is_update && !it.is_own() && it.time > since)
     }
 
     pub fn has_backfilled(&self, (after, until): Span) -> bool {
@@ -355,8 +354,12 @@ impl Requests {
 #[cfg(test)]
 mod tests {
     use proto::temporal::api::common::v1::{Payload, Payloads};
+    use proto::temporal::api::enums::v1::TimeoutType;
+    use proto::temporal::api::failure::v1::failure::FailureInfo;
+    use proto::temporal::api::failure::v1::{ApplicationFailureInfo, Failure};
     use proto::temporal::api::history::v1::{
-        WorkflowExecutionSignaledEventAttributes as Signaled, WorkflowExecutionStartedEventAttributes as Started,
+        MarkerRecordedEventAttributes as Marker, WorkflowExecutionSignaledEventAttributes as Signaled,
+        WorkflowExecutionStartedEventAttributes as Started, WorkflowTaskTimedOutEventAttributes as TimedOut,
     };
     use statemachine::time::timestamp;
 
@@ -387,7 +390,7 @@ mod tests {
         for (second, event) in events.into_iter().enumerate().rev() {
             all.add_event(&HistoryEvent { event_time: Some(timestamp(second as i64 * SECOND)), ..event }, &mut task);
         }
-        all.0
+        all.all
     }
 
     #[test]
@@ -405,5 +408,36 @@ mod tests {
         let all = read([unpause()].into_iter().chain(tasks.map(of_type)).chain([unpause()]).collect());
         assert_eq!([all[0].handled, all[1].handled], [None, Some(3 * SECOND)]);
         assert_eq!([all[0].may_have_run, all[1].may_have_run], [false, true]);
+    }
+
+    #[test]
+    fn only_a_failure_that_may_repeat_or_skip_a_start_counts() {
+        use EventType::{WorkflowTaskCompleted, WorkflowTaskStarted, WorkflowTaskTimedOut};
+        let timed_out = |kind: TimeoutType| {
+            let attributes = TimedOut { timeout_type: kind.into(), ..Default::default() };
+            let attributes = Some(Attributes::WorkflowTaskTimedOutEventAttributes(attributes));
+            HistoryEvent { attributes, ..of_type(WorkflowTaskTimedOut) }
+        };
+        let failed = |activity: &str, kind: &str| {
+            let data = Payload { data: format!(r#"{{"ActivityType":"{activity}"}}"#).into(), ..Default::default() };
+            let info = ApplicationFailureInfo { r#type: kind.into(), ..Default::default() };
+            let failure =
+                Failure { failure_info: Some(FailureInfo::ApplicationFailureInfo(info)), ..Default::default() };
+            let details = [("data".into(), Payloads { payloads: vec![data] })].into();
+            let marker = Marker { details, failure: Some(failure), ..Default::default() };
+            event(Attributes::MarkerRecordedEventAttributes(marker))
+        };
+        for (later, counts) in [
+            (timed_out(TimeoutType::StartToClose), true),
+            (timed_out(TimeoutType::ScheduleToStart), false),
+            (failed("StartWorkflow", "serviceerror.Unavailable"), true),
+            (failed("StartWorkflow", "serviceerror.WorkflowExecutionAlreadyStarted"), false),
+            (failed("StartWorkflow", "RateLimited"), false),
+            (failed("WatchWorkflow", "serviceerror.Unavailable"), false),
+        ] {
+            let events =
+                vec![unpause(), of_type(WorkflowTaskStarted), of_type(WorkflowTaskCompleted), later, unpause()];
+            assert_eq!(Vec::from_iter(read(events).iter().map(|it| it.precedes_failure)), [false, counts]);
+        }
     }
 }

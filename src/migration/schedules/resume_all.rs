@@ -1,17 +1,18 @@
 //! Resumes the schedules of a namespace, each as soon as its jitter allows.
 
-use std::collections::BTreeMap;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::ensure;
 use futures::{StreamExt, TryStreamExt};
 
 use super::jitter::{self, Delayed};
 use super::resume::resume;
-use super::STEPS_MAX;
+use super::{backfill, STEPS_MAX};
 use crate::server::{Failed, Server};
 use crate::{late, now, runs};
 
-/// How long a command waits for a time that jitter delays.
+/// How long a command waits for a time that jitter delays, and for a backfill.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Wait {
     /// Workers may be waiting for the command's end, so it rather leaves the schedule paused.
@@ -43,7 +44,7 @@ pub async fn resume_all(server: &Server, mut ids: Vec<String>, wait: Wait) -> an
     let (mut errors, mut delayed, mut announced) = (Vec::new(), Vec::<Delayed>::new(), 0);
     let mut attempts = BTreeMap::<String, usize>::new();
     while !ids.is_empty() {
-        for error in try_each(server, std::mem::take(&mut ids)).await? {
+        for error in try_each(server, &std::mem::take(&mut ids), wait).await? {
             match error.downcast() {
                 Ok(later) => delayed.push(later),
                 Err(error) => errors.push(error.to_string()),
@@ -71,14 +72,37 @@ pub async fn resume_all(server: &Server, mut ids: Vec<String>, wait: Wait) -> an
     Ok(resumed)
 }
 
-/// Returns the errors that concern single schedules.
-async fn try_each(server: &Server, ids: Vec<String>) -> anyhow::Result<Vec<anyhow::Error>> {
-    let resume = |id: String| async move {
-        match resume(server, &id).await {
-            Err(error) if !error.is::<Failed>() => Ok(Some(error)),
-            resumed => resumed.map(|()| None),
+/// Resumes each schedule, and then follows the backfills. Returns the errors that concern single schedules.
+async fn try_each(server: &Server, ids: &[String], wait: Wait) -> anyhow::Result<Vec<anyhow::Error>> {
+    let mut errors = late::watch(server, for_each(ids, async |id| resume(server, id).await)).await?;
+    let until = if wait == Wait::Briefly { now() + jitter::BRIEF } else { i64::MAX };
+    let unchecked = RefCell::new(BTreeSet::new());
+    let follow = async |id: &str| {
+        if !backfill::follow(server, id, until).await? {
+            unchecked.borrow_mut().insert(id.to_owned());
         }
+        Ok(())
     };
-    let outcomes = futures::stream::iter(ids).map(resume).buffer_unordered(runs::CONCURRENCY);
-    late::watch(server, outcomes.try_filter_map(|error| async { Ok(error) }).try_collect()).await
+    errors.extend(for_each(ids, follow).await?);
+    let unchecked = unchecked.into_inner();
+    if let Some(first) = unchecked.first() {
+        eprintln!(
+            "not checked: {server} may have yet to start times of the pause for {} of the schedules, such as {first:?}. If its \
+             scheduler fails meanwhile, it can repeat or skip one",
+            unchecked.len()
+        );
+    }
+    Ok(errors)
+}
+
+async fn for_each(
+    ids: &[String],
+    step: impl AsyncFn(&str) -> anyhow::Result<()>,
+) -> anyhow::Result<Vec<anyhow::Error>> {
+    let outcomes = futures::stream::iter(ids).map(|id| step(id)).buffer_unordered(runs::CONCURRENCY);
+    let own_error = |outcome: anyhow::Result<()>| match outcome {
+        Err(error) if !error.is::<Failed>() => Ok(Some(error)),
+        outcome => outcome.map(|()| None),
+    };
+    outcomes.map(own_error).try_filter_map(|error| async { Ok(error) }).try_collect().await
 }

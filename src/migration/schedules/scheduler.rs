@@ -3,7 +3,8 @@
 use everstep_base::client::MIGRATION_CLIENT;
 use proto::everstep::migration::v1::LastOutcome;
 use proto::temporal::api::common::v1::{Payloads, WorkflowExecution};
-use proto::temporal::api::enums::v1::{EventType, ScheduleOverlapPolicy as Policy};
+use proto::temporal::api::enums::v1::{EventType, ScheduleOverlapPolicy as Policy, TimeoutType};
+use proto::temporal::api::failure::v1::failure::FailureInfo;
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::{HistoryEvent, WorkflowExecutionSignaledEventAttributes as Signaled};
 use proto::temporal::api::schedule::v1::{BackfillRequest, ScheduleInfo, SchedulePatch};
@@ -16,7 +17,7 @@ use crate::server::Failed;
 use crate::{runs, time_of, Server};
 
 const ID_PREFIX: &str = "temporal-sys-scheduler:";
-const WORKFLOW_TYPE: &str = "temporal-sys-scheduler-workflow";
+pub const WORKFLOW_TYPE: &str = "temporal-sys-scheduler-workflow";
 /// Maximum number of the workflow's runs that are read.
 pub const RUNS_MAX: usize = 20;
 
@@ -115,7 +116,7 @@ pub async fn backfilled_by_users(server: &Server, id: &str, since: i64) -> Resul
     Ok(of_users.flat_map(|(.., patch)| patch.backfill_request).map(|backfill| span(&backfill)).collect())
 }
 
-fn span(backfill: &BackfillRequest) -> Span {
+pub fn span(backfill: &BackfillRequest) -> Span {
     (time_of(backfill.start_time).saturating_sub(MILLISECOND), time_of(backfill.end_time))
 }
 
@@ -180,6 +181,25 @@ pub fn continued_run(event: &HistoryEvent) -> String {
         Some(Attributes::WorkflowExecutionStartedEventAttributes(a)) => a.continued_execution_run_id.clone(),
         _ => String::new(),
     }
+}
+
+/// Returns whether a workflow task has failed after it had begun.
+pub fn is_failed_task(event: &HistoryEvent) -> bool {
+    match &event.attributes {
+        Some(Attributes::WorkflowTaskTimedOutEventAttributes(a)) => a.timeout_type() != TimeoutType::ScheduleToStart,
+        _ => matches!(event.event_type(), EventType::WorkflowTaskFailed | EventType::WorkflowTaskTimedOut),
+    }
+}
+
+/// Returns whether a workflow could not be started, although it does not exist and no rate limit has postponed it.
+pub fn is_failed_start(event: &HistoryEvent) -> bool {
+    let Some(Attributes::MarkerRecordedEventAttributes(marker)) = &event.attributes else { return false };
+    let Some(failure) = &marker.failure else { return false };
+    let is_harmless = matches!(&failure.failure_info, Some(FailureInfo::ApplicationFailureInfo(info))
+        if info.r#type == "RateLimited" || info.r#type.ends_with("WorkflowExecutionAlreadyStarted"));
+    let data = marker.details.get("data").and_then(|data| data.payloads.first());
+    let activity = data.and_then(|it| serde_json::from_slice::<serde_json::Value>(&it.data).ok());
+    !is_harmless && activity.is_some_and(|it| it["ActivityType"] == "StartWorkflow")
 }
 
 pub fn request(event: &HistoryEvent) -> Option<(i64, &Signaled, SchedulePatch)> {

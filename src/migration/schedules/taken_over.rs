@@ -86,8 +86,7 @@ pub async fn name(server: &Server, id: &str, schedule: &Schedule, had_note: bool
 /// Returns whether a user has ended the pause just before the migration's latest backfill, and names what that has skipped. A further
 /// backfill could repeat the times that the schedule has taken by itself since.
 pub async fn name_overtaken(server: &Server, id: &str, schedule: &Schedule) -> anyhow::Result<bool> {
-    let is_earlier = |it: &Request| it.is_own() && it.steps().pause.is_some() && it.patch.backfill_request.is_empty();
-    let requests = Requests::until(server, id, is_earlier, 0).await?.unwrap_or_default();
+    let requests = Requests::until(server, id, Request::is_own_pause, 0).await?.unwrap_or_default();
     let Some(span) = requests.overtaken() else { return Ok(false) };
     if let (until, true) = missed(server, id, schedule, span).await? {
         name_span(server, id, (span.0, until), "").await?;

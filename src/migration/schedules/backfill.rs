@@ -1,0 +1,134 @@
+//! Follows the backfills with which Temporal makes up for the times of a migration's pause.
+//!
+//! Temporal starts ten of their times in a second, each at least once: if the scheduler's workflow task fails, the next one starts
+//! its workflows again, which it refuses only for the schedule's own times. It also drops a start that fails.
+
+use std::time::Duration;
+
+use proto::temporal::api::enums::v1::ScheduleOverlapPolicy as Policy;
+use proto::temporal::api::schedule::v1::ScheduleActionResult;
+use statemachine::time::MINUTE;
+use tokio::time::sleep;
+
+use super::missed::BACKFILL;
+use super::requests::{Request, Requests};
+use super::{all_times, describe, scheduler, LAG_MAX};
+use crate::server::Server;
+use crate::{now, rfc3339, time_of, uncertain};
+
+/// How many times of its backfills a scheduler takes at once.
+const AT_ONCE: usize = 10;
+/// How long Temporal tries to start a backfilled time.
+const START_MAX: i64 = MINUTE;
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The backfills since a schedule's latest pause by a migration.
+#[derive(Default)]
+struct Backfills {
+    /// In order.
+    times: Vec<i64>,
+    /// When the last one was requested.
+    requested: i64,
+}
+
+/// Waits for a schedule's backfills if their workflows may overlap, and names what a failure may have repeated or skipped. Returns
+/// whether nothing is left to check.
+pub async fn follow(server: &Server, id: &str, until: i64) -> anyhow::Result<bool> {
+    let Some(backfills) = name_failures(server, id).await? else { return Ok(describe(server, id).await?.is_none()) };
+    if backfills.times.is_empty() {
+        return Ok(true);
+    }
+    let (mut reached, mut reached_at) = (None, now());
+    let have_ended = loop {
+        let Some(schedule) = describe(server, id).await? else { return Ok(true) };
+        let info = schedule.info();
+        if backfills.have_ended(&info.recent_actions) {
+            break true;
+        } else if schedule.policies().overlap_policy() != Policy::AllowAll {
+            break info.buffer_size == 0 && backfills.times.len() <= AT_ONCE;
+        }
+        let latest = backfills.times.iter().rfind(|time| schedule.has_started(**time));
+        if latest > reached {
+            (reached, reached_at) = (latest, now());
+        }
+        if now() > until.min(reached_at + START_MAX) {
+            break false;
+        }
+        sleep(POLL_INTERVAL).await;
+    };
+    Ok(name_failures(server, id).await?.is_some_and(|left| have_ended || left.times.is_empty()))
+}
+
+/// Like [`follow`], without waiting.
+pub async fn check(server: &Server, id: &str) -> anyhow::Result<()> {
+    name_failures(server, id).await.map(drop)
+}
+
+/// Names the backfills of this or an interrupted command if a failure has followed them, or else returns them. Returns `None` if the
+/// scheduler's history cannot be read.
+async fn name_failures(server: &Server, id: &str) -> anyhow::Result<Option<Backfills>> {
+    if server.is_everstep() {
+        return Ok(Some(Backfills::default()));
+    }
+    let since = server.interrupted_since().unwrap_or(server.connected_at) - LAG_MAX;
+    let Some(requests) = Requests::until(server, id, Request::is_own_pause, since).await? else { return Ok(None) };
+    let (mut backfills, mut has_failed) = (Backfills::default(), false);
+    for request in requests.own_since_pause().filter(|request| request.time >= since) {
+        for (after, until) in request.patch.backfill_request.iter().map(scheduler::span) {
+            let times = all_times(server, id, after, until).await?;
+            if !times.is_empty() {
+                has_failed |= request.precedes_failure;
+                backfills.requested = backfills.requested.max(request.time);
+                backfills.times.extend(times);
+            }
+        }
+    }
+    backfills.times.sort_unstable();
+    let Some((&first, &last)) = backfills.times.first().zip(backfills.times.last()).filter(|_| has_failed) else {
+        return Ok(Some(backfills));
+    };
+    let finding = format!(
+        "the schedule {id:?} may repeat or skip times from {} to {}, because its scheduler on {server} has failed as it made up for \
+         them: look for workflows that have run twice, and {BACKFILL}",
+        rfc3339(first),
+        rfc3339(last)
+    );
+    uncertain::name(server, finding).await.map(|()| Some(Backfills::default()))
+}
+
+impl Backfills {
+    /// Each round of a scheduler starts the times that are due, and then those of backfills. So they have also ended if a later time
+    /// was not yet due as the action before it started.
+    fn have_ended(&self, recent: &[ScheduleActionResult]) -> bool {
+        let last = self.times.last().copied().unwrap_or_default();
+        let is_later =
+            |it: &ScheduleActionResult| time_of(it.schedule_time) > last && time_of(it.actual_time) > self.requested;
+        let are_two_rounds = |pair: &[ScheduleActionResult]| {
+            pair.iter().all(is_later) && time_of(pair[1].schedule_time) > time_of(pair[0].actual_time)
+        };
+        recent.iter().any(|action| time_of(action.schedule_time) == last) || recent.windows(2).any(are_two_rounds)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use statemachine::time::timestamp;
+
+    use super::*;
+
+    #[test]
+    fn a_backfill_has_ended_with_its_last_time_or_a_round_without_it() {
+        let have_ended = |actions: &[(i64, i64)]| {
+            let recent = actions.iter().map(|&(due, started)| ScheduleActionResult {
+                schedule_time: Some(timestamp(due)),
+                actual_time: Some(timestamp(started)),
+                ..Default::default()
+            });
+            Backfills { times: vec![10, 20, 30], requested: 45 }.have_ended(&Vec::from_iter(recent))
+        };
+        assert!(have_ended(&[(20, 46), (30, 47)]) && have_ended(&[(50, 51), (60, 61)]));
+        assert!(!have_ended(&[]) && !have_ended(&[(50, 51), (10, 52), (60, 61)]));
+        assert!(!have_ended(&[(50, 70), (60, 71)]), "a scheduler that lags starts both in one round");
+        assert!(!have_ended(&[(35, 36), (50, 51)]), "the first round has preceded the request");
+    }
+}
