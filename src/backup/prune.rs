@@ -66,9 +66,9 @@ pub(super) async fn with_checks(
     let (bytes, mut objects) = (cluster.bytes(), 0);
     for (shard, kept) in kept.into_iter().enumerate() {
         let folder = cluster.folder(shard);
-        let mut unused = unused(&cluster.shards[shard], kept, oldest);
+        let (mut unused, named) = (unused(&cluster.shards[shard], kept, oldest), named_files(&cluster.shards[shard]));
         unused.iter().for_each(|path| cluster.shards[shard].remove(path));
-        unused.extend(unused_files(storage, &folder, &cluster.shards[shard], oldest).await?);
+        unused.extend(unused_files(storage, &folder, &cluster.shards[shard], &named, oldest).await?);
         objects += unused.len();
         for path in &unused {
             cluster.shards[shard].files.remove(path);
@@ -108,6 +108,10 @@ async fn intact_snapshots_to_keep(
         }
         for (shard, path) in found {
             cluster.shards[shard].remove(&path);
+            if path.starts_with("snapshots/") {
+                // It stays as a damaged manifest, so that its files do.
+                cluster.shards[shard].add(&path, 0);
+            }
             damaged.push(Problem::Damaged { shard, path });
         }
     }
@@ -162,22 +166,27 @@ fn unused(objects: &ShardObjects, kept: SnapshotName, oldest: i64) -> Vec<String
 }
 
 /// Returns the files that belong to no snapshot. Those of the retention period stay, because their manifest may come back. Any file may
-/// belong to a damaged one.
+/// belong to a damaged one. A manifest without a checksum hides its damage, so beside one, only files go that were `named` before pruning.
 async fn unused_files(
     storage: &Storage,
     folder: &str,
     objects: &ShardObjects,
+    named: &BTreeSet<String>,
     oldest: i64,
 ) -> anyhow::Result<Vec<String>> {
     if objects.snapshots.values().any(Option::is_none) {
         return Ok(Vec::new());
     }
     let before = DateTime::from_timestamp_nanos(oldest).min(Utc::now() - UNUSED_FILES_KEPT);
-    let used: BTreeSet<String> =
-        objects.snapshots.values().flatten().flat_map(|all| &all.files).map(file_path).collect();
+    let (used, are_checked) = (named_files(objects), objects.snapshots.values().flatten().all(|it| it.is_checked));
+    let is_unused = |path: &String| !used.contains(path) && (are_checked || named.contains(path));
     let files = storage.list(&format!("{folder}/files")).await?;
     let old = files.iter().filter(|file| file.modified <= before);
-    Ok(old.map(|file| format!("files/{}", file.name)).filter(|path| !used.contains(path)).collect())
+    Ok(old.map(|file| format!("files/{}", file.name)).filter(is_unused).collect())
+}
+
+fn named_files(objects: &ShardObjects) -> BTreeSet<String> {
+    objects.snapshots.values().flatten().flat_map(|manifest| &manifest.files).map(file_path).collect()
 }
 
 /// Removes a cluster's whole backup. Returns the number of its objects.
@@ -255,11 +264,19 @@ mod tests {
         let ago = |days| Utc::now() - chrono::TimeDelta::days(days);
         let file = fs_err::File::open(folder.path().join("1/files/aa")).expect("it exists");
         file.file().set_modified(ago(2).into()).expect("it is ours");
-        let (whole, mut damaged) = <(ShardObjects, ShardObjects)>::default();
+        let [whole, mut damaged, mut unchecked] = <[ShardObjects; 3]>::default();
         damaged.snapshots.insert(BEFORE_ALL, None);
-        for (objects, days, count) in [(&whole, 0, 1), (&whole, 7, 0), (&damaged, 0, 0)] {
+        unchecked.snapshots.insert(BEFORE_ALL, Some(Default::default()));
+        let (none, pruned) = (&BTreeSet::new(), &BTreeSet::from(["files/aa".into()]));
+        for (objects, named, days, count) in [
+            (&whole, none, 0, 1),
+            (&whole, none, 7, 0),
+            (&damaged, pruned, 0, 0),
+            (&unchecked, none, 0, 0),
+            (&unchecked, pruned, 0, 1),
+        ] {
             let oldest = ago(days).timestamp_nanos_opt().expect("it is recent");
-            assert_eq!(unused_files(&storage, "1", objects, oldest).await.expect("listed").len(), count);
+            assert_eq!(unused_files(&storage, "1", objects, named, oldest).await.expect("listed").len(), count);
         }
     }
 
