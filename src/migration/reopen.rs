@@ -1,8 +1,12 @@
 //! Lets a source serve again after a move is given up: takes back what `finish` has done, and names what that has cost.
 
+use std::collections::BTreeSet;
+use std::time::Duration;
+
 use anyhow::{ensure, Context};
 use proto::everstep::migration::v1::{op::Kind, Unseal};
-use tokio::time::Instant;
+use tokio::time::{timeout, Instant};
+use tonic::Code;
 
 use crate::condition::{Condition, EXPIRY};
 use crate::outage::{self, Outage};
@@ -14,6 +18,9 @@ use crate::schedules::{self, Wait};
 use crate::server::Server;
 use crate::turn::{self, Turn};
 use crate::{fence, late, uncertain};
+
+/// How long a target that may be failing keeps the source's schedules paused.
+const LISTING_MAX: Duration = Duration::from_secs(10);
 
 /// Lets a source serve again after a `finish` for the copy `own` that did not hand the namespace over. If the source has
 /// been handed over, this changes nothing, and returns the successor.
@@ -29,7 +36,7 @@ pub async fn for_copy(source: &Server, target: &Server, own: i64, wait: Wait) ->
     }
     let successor = successor(source).await?;
     if successor.is_none() {
-        resume(source, outage, false, wait).await?;
+        resume(source, Some(target), outage, false, wait).await?;
     }
     Ok(successor)
 }
@@ -103,32 +110,57 @@ pub async fn reopen_by_force(source: &Server) -> anyhow::Result<()> {
             }
         }
     }
-    resume(source, outage, may_open_later, Wait::UntilDue).await
+    resume(source, None, outage, may_open_later, Wait::UntilDue).await
 }
 
 /// Takes back what `finish` has done to the source's task queues and schedules. If the target `may_open_later`, this also outlasts
 /// the request for that.
-async fn resume(source: &Server, outage: Option<Outage>, may_open_later: bool, wait: Wait) -> anyhow::Result<()> {
+async fn resume(
+    source: &Server,
+    target: Option<&Server>,
+    outage: Option<Outage>,
+    may_open_later: bool,
+    wait: Wait,
+) -> anyhow::Result<()> {
     let (open, since) = (while_successor(source, [None]), source.time());
+    let copied = copied_schedules(source, target).await;
+    let list = async || {
+        let all = schedules::ids(source).await?.into_iter().chain(copied.iter().flatten().cloned());
+        anyhow::Ok(Vec::from_iter(BTreeSet::from_iter(all)))
+    };
+    if !source.is_everstep() && wait == Wait::UntilDue {
+        let unless = if target.is_some() { ", unless it has a copy at the target" } else { "" };
+        eprintln!("not checked: a schedule that Temporal's visibility store has lost stays paused{unless}");
+    }
     if !source.is_everstep() && !all_data(source).await?.keys().any(|key| key.starts_with(KEY_PREFIX)) {
         // No `finish` has written to this namespace's data, or may.
-        let ids = schedules::ids(source).await?;
+        let ids = list().await?;
         if source.trusts_deadlines && !ids.is_empty() {
             turn::await_expiry(source, Instant::now() + EXPIRY).await;
         }
         // Nothing would tell a waiting command of a later `finish`.
         schedules::resume_all(&open, ids, Wait::Briefly).await?.require_all()?;
-        return Ok(uncertain::require_no_new(source).await?);
+        return copied.and(Ok(uncertain::require_no_new(source).await?));
     }
-    let (turn, ids) = (Turn::take(&open).await?, schedules::ids(source).await);
+    let (turn, ids) = (Turn::take(&open).await?, list().await);
     if may_open_later || !ids.as_ref().is_ok_and(Vec::is_empty) || !fence::recorded(source).await?.is_empty() {
         turn.begin().await;
     }
     let reopened = fence::reopen(&turn.server).await;
     let wait = if reopened.is_ok() && turn.is_recorded() { wait } else { Wait::Briefly };
     let outcome = schedules::resume_all(&turn.server, ids?, wait).await?;
-    reopened?;
+    reopened.and(copied)?;
     turn.end_after(&outcome).await;
     let harmless = require_no_harm(&open, outage, since).await.context("the source is open");
     outcome.require_all().and(harmless)
+}
+
+/// Returns the schedules that have a copy at the target, because Temporal's list can lose one that `finish` has paused.
+async fn copied_schedules(source: &Server, target: Option<&Server>) -> anyhow::Result<Vec<String>> {
+    let Some(target) = target.filter(|_| !source.is_everstep()) else { return Ok(Vec::new()) };
+    let listed = timeout(LISTING_MAX, schedules::ids(target)).await;
+    match listed.with_context(|| format!("{target} does not list its schedules"))? {
+        Err(failed) if failed.status.code() == Code::NotFound => Ok(Vec::new()),
+        listed => Ok(listed?),
+    }
 }

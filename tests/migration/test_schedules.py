@@ -205,7 +205,7 @@ async def a_long_pause_skips_no_time_with_jitter(case):
     await asyncio.sleep(20)
     paused = (await case.times())[-1]
     passed = paused + (datetime.now(UTC) - paused) // EVERY * EVERY - EVERY
-    assert "not checked" not in await case.commands.run(*UNDO)
+    assert "may have yet to start" not in await case.commands.run(*UNDO)
     await case.client.get_workflow_handle(f"job-{passed:%Y-%m-%dT%H:%M:%SZ}").describe()
     await case.assert_each_time_has_run_once()
 
@@ -213,7 +213,8 @@ async def a_long_pause_skips_no_time_with_jitter(case):
 async def a_failure_of_the_scheduler_during_the_backfill_is_named(case):
     await case.pause()
     with TimedOut(case.source) as relay:
-        assert "may repeat or skip times" in await Commands(case.target, relay, case.namespace, TRUST).run(*UNDO, code=1)
+        commands = Commands(case.target, relay, case.namespace, TRUST)
+        assert "may repeat or skip times" in await commands.run(*UNDO, code=1)
     await case.commands.run(*UNDO, "--force", ACKNOWLEDGE)
 
 
@@ -610,6 +611,16 @@ async def so_is_one_that_is_not_listed_between_two_runs_of_its_scheduler(case, k
 
 async def so_is_such_a_one_with_standard_visibility(case):
     await so_is_one_that_is_not_listed_between_two_runs_of_its_scheduler(case, OlderBetweenRuns)
+
+
+async def so_is_one_that_only_its_copy_shows(case):
+    await case.create()
+    await case.commands.run("import copy")
+    async with case.killed(FINISH, "PatchSchedule"):
+        pass
+    with BetweenRuns(case.source) as relay:
+        await Commands(case.target, relay, case.namespace, TRUST).run(*UNDO)
+    assert not (await case.state()).paused
 
 
 async def so_is_one_whose_workflow_task_has_failed_once(case):
@@ -1392,6 +1403,7 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         a_schedule_that_is_not_found_once_is_resumed,
         so_is_one_that_is_not_listed_between_two_runs_of_its_scheduler,
         so_is_such_a_one_with_standard_visibility,
+        so_is_one_that_only_its_copy_shows,
         so_is_one_whose_workflow_task_has_failed_once,
         a_finish_completes_an_interrupted_resumption,
         a_trigger_during_the_pause_hides_no_time,

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use futures::TryStreamExt;
 use proto::temporal::api::workflowservice::v1::ListSchedulesRequest;
 use statemachine::time::MINUTE;
+use tonic::Status;
 
 use super::{describe, scheduler};
 use crate::report::{Problem, Report};
@@ -52,7 +53,13 @@ async fn continued_since(server: &Server, time: i64) -> Result<BTreeSet<String>,
         )),
         false => server.closed_system_runs(scheduler::WORKFLOW_TYPE, time),
     };
-    Ok(closed.try_concat().await?.iter().filter_map(|run| scheduler::schedule_of(&runs::execution(run))).collect())
+    let closed = closed.try_concat().await.map_err(|failed| {
+        let message =
+            format!("without the list of closed schedulers, a schedule could be missed: {}", failed.status.message());
+        let code = failed.status.code();
+        failed.with_status(Status::new(code, message))
+    })?;
+    Ok(closed.iter().filter_map(|run| scheduler::schedule_of(&runs::execution(run))).collect())
 }
 
 async fn exists(server: &Server, id: &str) -> Result<bool, Failed> {
@@ -67,7 +74,11 @@ pub async fn report_unlisted(server: &Server, named: &BTreeSet<String>, report: 
     let listed = if named.is_empty() { Vec::new() } else { ids(server).await? };
     for id in named.iter().filter(|id| listed.binary_search(id).is_err()) {
         if exists(server, id).await? {
-            let reason = "the source does not list it; pause and unpause it, so that it is listed again";
+            let remedy = match server.has_queries {
+                true => "pause and unpause it",
+                false => "send the signal force-continue-as-new to its workflow temporal-sys-scheduler:ID",
+            };
+            let reason = format!("the source does not list it; {remedy}, so that it is listed again");
             report.problem_once(Problem::new("schedule", id, reason));
         }
     }

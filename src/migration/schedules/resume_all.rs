@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::ensure;
+use anyhow::{anyhow, ensure};
 use futures::{StreamExt, TryStreamExt};
 
 use super::jitter::{self, Delayed};
@@ -99,10 +99,14 @@ async fn for_each(
     ids: &[String],
     step: impl AsyncFn(&str) -> anyhow::Result<()>,
 ) -> anyhow::Result<Vec<anyhow::Error>> {
-    let outcomes = futures::stream::iter(ids).map(|id| step(id)).buffer_unordered(runs::CONCURRENCY);
-    let own_error = |outcome: anyhow::Result<()>| match outcome {
-        Err(error) if !error.is::<Failed>() => Ok(Some(error)),
-        outcome => outcome.map(|()| None),
+    let own_error = async |id: &String| {
+        let Err(error) = step(id).await else { return Ok(None) };
+        match error.downcast_ref::<Failed>() {
+            Some(failed) if failed.is_about_item() => Ok(Some(anyhow!("the schedule {id:?}: {failed}"))),
+            Some(_) => Err(error),
+            None => Ok(Some(error)),
+        }
     };
-    outcomes.map(own_error).try_filter_map(|error| async { Ok(error) }).try_collect().await
+    let errors = futures::stream::iter(ids).map(|id| own_error(id)).buffer_unordered(runs::CONCURRENCY);
+    errors.try_filter_map(|error| async { Ok(error) }).try_collect().await
 }

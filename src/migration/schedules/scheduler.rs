@@ -3,7 +3,9 @@
 use everstep_base::client::MIGRATION_CLIENT;
 use proto::everstep::migration::v1::LastOutcome;
 use proto::temporal::api::common::v1::{Payloads, WorkflowExecution};
-use proto::temporal::api::enums::v1::{EventType, ScheduleOverlapPolicy as Policy, TimeoutType};
+use proto::temporal::api::enums::v1::{
+    EventType, ScheduleOverlapPolicy as Policy, TimeoutType, WorkflowTaskFailedCause as Cause,
+};
 use proto::temporal::api::failure::v1::failure::FailureInfo;
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::{HistoryEvent, WorkflowExecutionSignaledEventAttributes as Signaled};
@@ -187,6 +189,8 @@ pub fn continued_run(event: &HistoryEvent) -> String {
 pub fn is_failed_task(event: &HistoryEvent) -> bool {
     match &event.attributes {
         Some(Attributes::WorkflowTaskTimedOutEventAttributes(a)) => a.timeout_type() != TimeoutType::ScheduleToStart,
+        // The deletion of a schedule ends its task, which nothing repeats.
+        Some(Attributes::WorkflowTaskFailedEventAttributes(a)) => a.cause() != Cause::ForceCloseCommand,
         _ => matches!(event.event_type(), EventType::WorkflowTaskFailed | EventType::WorkflowTaskTimedOut),
     }
 }

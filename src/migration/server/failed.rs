@@ -56,9 +56,10 @@ impl Failed {
         self.status.code() == Code::FailedPrecondition && self.status.message() != OTHER_CLUSTER
     }
 
-    /// Returns whether Temporal cannot query a scheduler until it has repeated its workflow task.
+    /// Returns whether Temporal cannot query a scheduler until its next workflow task.
     pub(super) fn is_between_tasks(&self) -> bool {
-        self.is_failed_precondition() && self.status.message().contains("Workflow Task in failed state")
+        let reasons = ["Workflow Task in failed state", "Workflow task is not scheduled yet"];
+        self.is_failed_precondition() && reasons.iter().any(|reason| self.status.message().contains(reason))
     }
 
     pub fn with_status(self, status: Status) -> Self {
