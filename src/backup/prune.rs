@@ -68,7 +68,9 @@ pub(super) async fn with_checks(
         let folder = cluster.folder(shard);
         let (mut unused, named) = (unused(&cluster.shards[shard], kept, oldest), named_files(&cluster.shards[shard]));
         unused.iter().for_each(|path| cluster.shards[shard].remove(path));
-        unused.extend(unused_files(storage, &folder, &cluster.shards[shard], &named, oldest).await?);
+        if kept != BEFORE_ALL {
+            unused.extend(unused_files(storage, &folder, &cluster.shards[shard], &named, oldest).await?);
+        }
         objects += unused.len();
         for path in &unused {
             cluster.shards[shard].files.remove(path);
@@ -149,6 +151,18 @@ fn needed_despite_losses(cluster: &StoredCluster, oldest: i64) -> Vec<SnapshotNa
     {
         needed[shard] = needed[shard].min(snapshot);
     }
+    let mut shards = whole.shards_at(oldest);
+    while let Some(shard) = shards.pop() {
+        match whole.shards[shard].snapshots.keys().rfind(|snapshot| snapshot.time <= oldest) {
+            Some(_) if whole.lost_entries(shard).is_empty() => {}
+            Some(before_loss) => needed[shard] = needed[shard].min(*before_loss),
+            // Nothing shows whether an earlier manifest is lost.
+            None => {
+                needed[shard] = BEFORE_ALL;
+                shards.extend(whole.origin_of(shard).map(|split| split.parent as usize));
+            }
+        }
+    }
     needed
 }
 
@@ -208,6 +222,7 @@ mod tests {
     use statemachine::time::MILLISECOND as MS;
 
     use super::*;
+    use crate::objects::Missing;
 
     /// Prunes the shards and returns the time ranges that remain restorable, in milliseconds.
     fn pruned(shards: &[ShardObjects], oldest: i64) -> Vec<(i64, i64)> {
@@ -243,7 +258,20 @@ mod tests {
             let kept = snapshots_to_keep(&cluster, oldest.max(200) * MS, oldest * MS).expect("it can be restored");
             Vec::from_iter(kept.iter().map(|snapshot| snapshot.index))
         };
-        assert_eq!([50, 150, 210].map(kept), [[10, 10, 20], [10, 10, 20], [20, 20, 20]]);
+        assert_eq!([50, 150, 210].map(kept), [[0, 0, 0], [10, 10, 0], [20, 20, 20]]);
+    }
+
+    #[test]
+    fn lost_log_keeps_the_snapshot_before_it_unless_it_is_a_recorded_gap() {
+        let mut shard =
+            ShardObjects::example(&[(10, 100 * MS), (20, 200 * MS)], &[(11, 12, 120 * MS), (20, 25, 250 * MS)]);
+        let kept = |shard: &ShardObjects, oldest: i64| {
+            let cluster = StoredCluster { shards: vec![shard.clone()], records_gaps: true, ..StoredCluster::default() };
+            snapshots_to_keep(&cluster, 210 * MS, oldest * MS).expect("it can be restored")[0].index
+        };
+        assert_eq!([kept(&shard, 150), kept(&shard, 210)], [10, 20]);
+        shard.add(&Missing { first: 13, last: 19 }.path(), 0);
+        assert_eq!(kept(&shard, 150), 20);
     }
 
     #[tokio::test]
