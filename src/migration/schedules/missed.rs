@@ -98,8 +98,9 @@ pub async fn since(
         }
         return Ok(None);
     };
-    let began = backfilled.iter().find(|span| **span != jitter::REFILL).map_or(from, |(after, _)| *after);
-    // The source of an export may have taken a time that Temporal's jitter was still delaying.
+    // The source of an export may have taken a time that Temporal's jitter was still delaying. Its own jitter may have delayed
+    // that time beyond the unpause, which has then backfilled nothing.
+    let began = backfilled.iter().find(|span| **span != jitter::REFILL).map_or(after, |(began, _)| *began);
     let from = from.max(began);
     let Some(&first) = times(server, id, from, latest).await?.first() else { return Ok(None) };
     let until = match jitter::fate(server, id, schedule, from, ended).await? {
