@@ -1,12 +1,8 @@
 //! Lets a source serve again after a move is given up: takes back what `finish` has done, and names what that has cost.
 
-use std::collections::BTreeSet;
-use std::time::Duration;
-
 use anyhow::{ensure, Context};
 use proto::everstep::migration::v1::{op::Kind, Unseal};
-use tokio::time::{timeout, Instant};
-use tonic::Code;
+use tokio::time::Instant;
 
 use crate::condition::{Condition, EXPIRY};
 use crate::outage::{self, Outage};
@@ -14,13 +10,14 @@ use crate::owner::{
     all_data, data, has_begun_elsewhere, is_cut_for, put_data, successor, while_successor, CUT_KEY, KEY_PREFIX,
     SUCCESSOR_KEY,
 };
-use crate::schedules::{self, Wait};
+use crate::schedules::{self, Paused, Wait};
 use crate::server::Server;
 use crate::turn::{self, Turn};
 use crate::{fence, late, uncertain};
 
-/// How long a target that may be failing keeps the source's schedules paused.
-const LISTING_MAX: Duration = Duration::from_secs(10);
+const UNRECORDED: &str =
+    "not checked: `finish` could not record all the schedules that it has paused, so one that Temporal's \
+                          visibility store has lost stays paused";
 
 /// Lets a source serve again after a `finish` for the copy `own` that did not hand the namespace over. If the source has
 /// been handed over, this changes nothing, and returns the successor.
@@ -36,7 +33,7 @@ pub async fn for_copy(source: &Server, target: &Server, own: i64, wait: Wait) ->
     }
     let successor = successor(source).await?;
     if successor.is_none() {
-        resume(source, Some(target), outage, false, wait).await?;
+        resume(source, outage, false, wait).await?;
     }
     Ok(successor)
 }
@@ -110,57 +107,42 @@ pub async fn reopen_by_force(source: &Server) -> anyhow::Result<()> {
             }
         }
     }
-    resume(source, None, outage, may_open_later, Wait::UntilDue).await
+    resume(source, outage, may_open_later, Wait::UntilDue).await
 }
 
 /// Takes back what `finish` has done to the source's task queues and schedules. If the target `may_open_later`, this also outlasts
 /// the request for that.
-async fn resume(
-    source: &Server,
-    target: Option<&Server>,
-    outage: Option<Outage>,
-    may_open_later: bool,
-    wait: Wait,
-) -> anyhow::Result<()> {
+async fn resume(source: &Server, outage: Option<Outage>, may_open_later: bool, wait: Wait) -> anyhow::Result<()> {
     let (open, since) = (while_successor(source, [None]), source.time());
-    let copied = copied_schedules(source, target).await;
-    let list = async || {
-        let all = schedules::ids(source).await?.into_iter().chain(copied.iter().flatten().cloned());
-        anyhow::Ok(Vec::from_iter(BTreeSet::from_iter(all)))
-    };
-    if !source.is_everstep() && wait == Wait::UntilDue {
-        let unless = if target.is_some() { ", unless it has a copy at the target" } else { "" };
-        eprintln!("not checked: a schedule that Temporal's visibility store has lost stays paused{unless}");
-    }
     if !source.is_everstep() && !all_data(source).await?.keys().any(|key| key.starts_with(KEY_PREFIX)) {
         // No `finish` has written to this namespace's data, or may.
-        let ids = list().await?;
+        let ids = schedules::ids(source).await?;
         if source.trusts_deadlines && !ids.is_empty() {
             turn::await_expiry(source, Instant::now() + EXPIRY).await;
         }
+        if source.was_interrupted() {
+            eprintln!("{UNRECORDED}");
+        }
         // Nothing would tell a waiting command of a later `finish`.
         schedules::resume_all(&open, ids, Wait::Briefly).await?.require_all()?;
-        return copied.and(Ok(uncertain::require_no_new(source).await?));
+        return Ok(uncertain::require_no_new(source).await?);
     }
-    let (turn, ids) = (Turn::take(&open).await?, list().await);
+    let (turn, ids) = (Turn::take(&open).await?, schedules::ids(source).await);
     if may_open_later || !ids.as_ref().is_ok_and(Vec::is_empty) || !fence::recorded(source).await?.is_empty() {
         turn.begin().await;
     }
     let reopened = fence::reopen(&turn.server).await;
     let wait = if reopened.is_ok() && turn.is_recorded() { wait } else { Wait::Briefly };
     let outcome = schedules::resume_all(&turn.server, ids?, wait).await?;
-    reopened.and(copied)?;
+    reopened?;
+    let paused = Paused::read(source).await?;
+    if paused.is_partial {
+        eprintln!("{UNRECORDED}");
+    }
+    if !paused.ids.is_empty() && outcome.delayed.is_empty() && turn.is_recorded() {
+        Paused::forget(&turn.server).await?;
+    }
     turn.end_after(&outcome).await;
     let harmless = require_no_harm(&open, outage, since).await.context("the source is open");
     outcome.require_all().and(harmless)
-}
-
-/// Returns the schedules that have a copy at the target, because Temporal's list can lose one that `finish` has paused.
-async fn copied_schedules(source: &Server, target: Option<&Server>) -> anyhow::Result<Vec<String>> {
-    let Some(target) = target.filter(|_| !source.is_everstep()) else { return Ok(Vec::new()) };
-    let listed = timeout(LISTING_MAX, schedules::ids(target)).await;
-    match listed.with_context(|| format!("{target} does not list its schedules"))? {
-        Err(failed) if failed.status.code() == Code::NotFound => Ok(Vec::new()),
-        listed => Ok(listed?),
-    }
 }

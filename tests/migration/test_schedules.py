@@ -205,7 +205,7 @@ async def a_long_pause_skips_no_time_with_jitter(case):
     await asyncio.sleep(20)
     paused = (await case.times())[-1]
     passed = paused + (datetime.now(UTC) - paused) // EVERY * EVERY - EVERY
-    assert "may have yet to start" not in await case.commands.run(*UNDO)
+    assert "not checked" not in await case.commands.run(*UNDO)
     await case.client.get_workflow_handle(f"job-{passed:%Y-%m-%dT%H:%M:%SZ}").describe()
     await case.assert_each_time_has_run_once()
 
@@ -427,6 +427,22 @@ async def an_import_repeats_no_time_that_new_jitter_would_delay(case):
     await assert_that_each_has_taken_one_action(case, case.target, due)
 
 
+async def nor_does_an_export_whose_unpause_comes_after_that_delay(case):
+    due = await create_with_one_delayed_time(case, jitter=None)
+    await assert_that_each_has_run_once(case, case.source, due - JITTER)
+    await update_all(case.source, case.namespace)
+    with Held(case.temporal, "PatchSchedule", "late", FIRST_PATCH) as relay:
+        finish = await Commands(case.source, relay, case.namespace).start("export finish")
+        assert await asyncio.to_thread(relay.has_arrived.wait, PATIENCE)
+        await asyncio.sleep(2)  # The other schedules get as far.
+        finish.kill()
+        await finish.communicate()
+        await sleep_until(due)
+        relay.is_released.set()
+        assert await asyncio.to_thread(relay.has_passed.wait, PATIENCE)
+        await export_and_assert_that_each_has_run_once(case, case.source, case.temporal, due)
+
+
 async def nor_does_a_move_between_clusters_while_a_user_pauses_it(case):
     async def toggle(server, method):
         client = await Client.connect(server.address, namespace=case.namespace)
@@ -591,6 +607,21 @@ async def a_schedule_that_is_not_found_once_is_resumed(case):
     await case.assert_each_time_has_run_once()
 
 
+async def so_is_one_that_the_list_has_lost_during_its_pause(case):
+    await case.pause()
+    with BetweenRuns(case.source) as relay:
+        assert "not checked" not in await Commands(case.target, relay, case.namespace, TRUST).run(*UNDO, "--force")
+    assert not (await case.state()).paused
+
+
+async def so_is_one_whose_workflow_task_has_failed_once(case):
+    await case.pause()
+    message = "Unable to query workflow due to Workflow Task in failed state."
+    with Kept(case.source, "DescribeSchedule", code=grpc.StatusCode.FAILED_PRECONDITION, message=message) as relay:
+        await Commands(case.target, relay, case.namespace, TRUST).run(*UNDO)
+    assert not (await case.state()).paused
+
+
 async def continue_as_new(case):
     async def has_continued():
         query = "TemporalNamespaceDivision = 'TemporalScheduler' AND ExecutionStatus = 'ContinuedAsNew'"
@@ -601,34 +632,15 @@ async def continue_as_new(case):
     await eventually(has_continued)
 
 
-async def so_is_one_that_is_not_listed_between_two_runs_of_its_scheduler(case, kind=BetweenRuns):
-    await case.pause()
+async def a_schedule_is_found_between_two_runs_of_its_scheduler(case, kind=BetweenRuns):
+    await case.create()
     await continue_as_new(case)
     with kind(case.source) as relay:
-        await Commands(case.target, relay, case.namespace, TRUST).run(*UNDO)
-    assert not (await case.state()).paused
+        assert (await Commands(case.target, relay, case.namespace).run("import copy"))["counts"]["schedules"] == 1
 
 
-async def so_is_such_a_one_with_standard_visibility(case):
-    await so_is_one_that_is_not_listed_between_two_runs_of_its_scheduler(case, OlderBetweenRuns)
-
-
-async def so_is_one_that_only_its_copy_shows(case):
-    await case.create()
-    await case.commands.run("import copy")
-    async with case.killed(FINISH, "PatchSchedule"):
-        pass
-    with BetweenRuns(case.source) as relay:
-        await Commands(case.target, relay, case.namespace, TRUST).run(*UNDO)
-    assert not (await case.state()).paused
-
-
-async def so_is_one_whose_workflow_task_has_failed_once(case):
-    await case.pause()
-    message = "Unable to query workflow due to Workflow Task in failed state."
-    with Kept(case.source, "DescribeSchedule", code=grpc.StatusCode.FAILED_PRECONDITION, message=message) as relay:
-        await Commands(case.target, relay, case.namespace, TRUST).run(*UNDO)
-    assert not (await case.state()).paused
+async def so_is_one_with_standard_visibility(case):
+    await a_schedule_is_found_between_two_runs_of_its_scheduler(case, OlderBetweenRuns)
 
 
 async def an_export_does_not_end_while_a_schedule_may_be_created(case):
@@ -1401,10 +1413,10 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         a_single_time_that_passes_as_the_pause_ends_is_taken,
         a_schedule_is_paused_again_after_its_limit_was_lowered,
         a_schedule_that_is_not_found_once_is_resumed,
-        so_is_one_that_is_not_listed_between_two_runs_of_its_scheduler,
-        so_is_such_a_one_with_standard_visibility,
-        so_is_one_that_only_its_copy_shows,
+        so_is_one_that_the_list_has_lost_during_its_pause,
         so_is_one_whose_workflow_task_has_failed_once,
+        a_schedule_is_found_between_two_runs_of_its_scheduler,
+        so_is_one_with_standard_visibility,
         a_finish_completes_an_interrupted_resumption,
         a_trigger_during_the_pause_hides_no_time,
         the_target_takes_no_time_again_that_jitter_has_delayed_less,
@@ -1449,6 +1461,7 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
     on_everstep = [
         a_delayed_resumption_on_everstep_skips_no_time,
         an_export_skips_no_time_with_jitter,
+        nor_does_an_export_whose_unpause_comes_after_that_delay,
         an_export_hands_over_before_it_waits_for_a_delayed_time,
         updates_around_an_export_drop_no_delayed_time,
         nor_does_a_move_between_clusters_while_a_user_pauses_it,

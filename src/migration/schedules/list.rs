@@ -7,7 +7,7 @@ use proto::temporal::api::workflowservice::v1::ListSchedulesRequest;
 use statemachine::time::MINUTE;
 use tonic::Status;
 
-use super::{describe, scheduler};
+use super::{describe, scheduler, Paused};
 use crate::report::{Problem, Report};
 use crate::server::{Failed, Server};
 use crate::{now, rfc3339, runs};
@@ -19,9 +19,12 @@ const GAP_MAX: i64 = MINUTE;
 /// Returns the ids in order.
 pub async fn ids(server: &Server) -> Result<Vec<String>, Failed> {
     let (began, mut ids) = (now(), listed(server).await?);
-    for id in &continued_since(server, began - GAP_MAX).await? - &ids {
-        if exists(server, &id).await? {
-            ids.insert(id);
+    if !server.is_everstep() {
+        let others = &continued_since(server, began - GAP_MAX).await? | &Paused::read(server).await?.ids;
+        for id in &others - &ids {
+            if exists(server, &id).await? {
+                ids.insert(id);
+            }
         }
     }
     Ok(ids.into_iter().collect())
@@ -43,9 +46,6 @@ async fn listed(server: &Server) -> Result<BTreeSet<String>, Failed> {
 
 /// Returns the schedules whose scheduler has continued as new. Temporal's list lacks them between the two runs.
 async fn continued_since(server: &Server, time: i64) -> Result<BTreeSet<String>, Failed> {
-    if server.is_everstep() {
-        return Ok(BTreeSet::new());
-    }
     let closed = match server.has_queries {
         true => server.list_runs(&format!(
             "TemporalNamespaceDivision = 'TemporalScheduler' AND ExecutionStatus = 'ContinuedAsNew' AND CloseTime > '{}'",

@@ -12,6 +12,8 @@ use super::{backfill, STEPS_MAX};
 use crate::server::{Failed, Server};
 use crate::{late, now, runs};
 
+const NAMED_MAX: usize = 20;
+
 /// How long a command waits for a time that jitter delays, and for a backfill.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Wait {
@@ -85,11 +87,12 @@ async fn try_each(server: &Server, ids: &[String], wait: Wait) -> anyhow::Result
     };
     errors.extend(for_each(ids, follow).await?);
     let unchecked = unchecked.into_inner();
-    if let Some(first) = unchecked.first() {
+    if !unchecked.is_empty() {
         eprintln!(
-            "not checked: {server} may have yet to start times of the pause for {} of the schedules, such as {first:?}. If its \
+            "not checked: {server} may have yet to start times of the pause for {} of the schedules, such as {:?}. If its \
              scheduler fails meanwhile, it can repeat or skip one",
-            unchecked.len()
+            unchecked.len(),
+            Vec::from_iter(unchecked.iter().take(NAMED_MAX))
         );
     }
     Ok(errors)
@@ -103,7 +106,7 @@ async fn for_each(
         let Err(error) = step(id).await else { return Ok(None) };
         match error.downcast_ref::<Failed>() {
             Some(failed) if failed.is_about_item() => Ok(Some(anyhow!("the schedule {id:?}: {failed}"))),
-            Some(_) => Err(error),
+            Some(_) => Err(error.context(format!("the schedule {id:?}"))),
             None => Ok(Some(error)),
         }
     };

@@ -50,16 +50,17 @@ impl Schedules {
 
 /// Copies the schedules. For the cut, pauses them first.
 pub async fn copy_schedules(copier: &Copier, names: &mut Names, report: &mut Report) -> anyhow::Result<Schedules> {
-    let mut ids = schedules::ids(&copier.migration.source).await?;
-    if copier.epoch.is_some() {
-        ids.extend(schedules::ids(&copier.migration.target).await?);
-        ids.sort_unstable();
-        ids.dedup();
+    let source = &copier.migration.source;
+    let listed = BTreeSet::from_iter(schedules::ids(source).await?);
+    let copied = if copier.epoch.is_some() { schedules::ids(&copier.migration.target).await? } else { Vec::new() };
+    let ids = Vec::from_iter(copied.into_iter().filter(|id| !listed.contains(id)).chain(listed.clone()));
+    if copier.quiet_since.is_none() || ids.is_empty() {
+        return copy_each(copier, &ids, names, report).await;
     }
-    match copier.quiet_since.is_some() && !ids.is_empty() {
-        true => late::watch(&copier.migration.source, copy_each(copier, &ids, names, report)).await,
-        false => copy_each(copier, &ids, names, report).await,
+    if !source.is_everstep() {
+        schedules::Paused::record(source, ids.iter()).await?;
     }
+    late::watch(source, copy_each(copier, &ids, names, report)).await
 }
 
 async fn copy_each(
