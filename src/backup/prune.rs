@@ -1,6 +1,6 @@
 //! Applies the retention period to a cluster's backup, or deletes the backup entirely.
 //!
-//! Each shard keeps the newest snapshot that can restore the start of the retention period, and everything after it.
+//! Each shard keeps its last snapshot before the retention period, or an older one if that is incomplete, and everything after it.
 //! All that this first moment needs is read before anything older is deleted, because the older objects could be the only intact ones.
 
 use std::collections::BTreeSet;
@@ -66,7 +66,7 @@ pub(super) async fn with_checks(
     let (bytes, mut objects) = (cluster.bytes(), 0);
     for (shard, kept) in kept.into_iter().enumerate() {
         let folder = cluster.folder(shard);
-        let (mut unused, named) = (unused(&cluster.shards[shard], kept, oldest), named_files(&cluster.shards[shard]));
+        let (mut unused, named) = (unused(&cluster.shards[shard], kept), named_files(&cluster.shards[shard]));
         unused.iter().for_each(|path| cluster.shards[shard].remove(path));
         if kept != BEFORE_ALL {
             unused.extend(unused_files(storage, &folder, &cluster.shards[shard], &named, oldest).await?);
@@ -99,7 +99,7 @@ async fn intact_snapshots_to_keep(
         let Some((bases, kept)) = cluster.bases(moment).zip(snapshots_to_keep(cluster, moment, oldest)) else {
             return Ok(None);
         };
-        if cluster.shards.iter().zip(&kept).all(|(objects, kept)| unused(objects, *kept, oldest).is_empty()) {
+        if cluster.shards.iter().zip(&kept).all(|(objects, kept)| unused(objects, *kept).is_empty()) {
             return Ok(Some(kept));
         }
         let Some(found) = checks.damaged_until(storage, cluster, (bases, moment), scratch).await? else {
@@ -140,41 +140,25 @@ fn snapshots_to_keep(cluster: &StoredCluster, moment: i64, oldest: i64) -> Optio
     Some(kept)
 }
 
-/// Returns each shard's oldest snapshot that the retention period would need if nothing were lost. Somebody may put a lost object back,
-/// so neither its shard nor any other gives up those moments.
+/// Returns each shard's last snapshot before the retention period, whether or not it leads there. A gap may be a loss, and somebody
+/// may put the lost object back, so neither its shard nor any other gives up those moments.
 fn needed_despite_losses(cluster: &StoredCluster, oldest: i64) -> Vec<SnapshotName> {
-    let mut whole = cluster.clone();
-    whole.shards.iter_mut().flat_map(|it| it.snapshots.values_mut()).for_each(|it| *it = Some(Default::default()));
-    let first = |objects: &ShardObjects| objects.snapshots.keys().find(|snapshot| snapshot.time >= oldest).copied();
-    let mut needed = Vec::from_iter(whole.shards.iter().map(|objects| first(objects).unwrap_or(AFTER_ALL)));
-    for (shard, snapshot) in whole.shards_at(oldest).into_iter().filter_map(|it| whole.bases_of([it], oldest)).flatten()
-    {
-        needed[shard] = needed[shard].min(snapshot);
-    }
-    let mut shards = whole.shards_at(oldest);
+    let mut needed = vec![BEFORE_ALL; cluster.shards.len()];
+    cluster.splits_until(oldest).for_each(|split| needed[split.parent as usize] = AFTER_ALL);
+    let mut shards = cluster.shards_at(oldest);
     while let Some(shard) = shards.pop() {
-        match whole.shards[shard].snapshots.keys().rfind(|snapshot| snapshot.time <= oldest) {
-            Some(_) if whole.lost_entries(shard).is_empty() => {}
-            Some(before_loss) => needed[shard] = needed[shard].min(*before_loss),
-            // Nothing shows whether an earlier manifest is lost.
-            None => {
-                needed[shard] = BEFORE_ALL;
-                shards.extend(whole.origin_of(shard).map(|split| split.parent as usize));
-            }
-        }
+        let last = cluster.shards[shard].snapshots.keys().rfind(|snapshot| snapshot.time <= oldest);
+        needed[shard] = last.copied().unwrap_or(BEFORE_ALL);
+        shards.extend(cluster.origin_of(shard).filter(|_| last.is_none()).map(|split| split.parent as usize));
     }
     needed
 }
 
-/// Returns the paths of the objects that precede the snapshot `kept`, except log segments within the retention period.
-/// Snapshots are listed first, because a snapshot whose log was already deleted would look damaged.
-fn unused(objects: &ShardObjects, kept: SnapshotName, oldest: i64) -> Vec<String> {
+/// Returns the paths of the objects that precede the snapshot `kept`. Snapshots are listed first, because a snapshot whose log
+/// was already deleted would look damaged.
+fn unused(objects: &ShardObjects, kept: SnapshotName) -> Vec<String> {
     let snapshots = objects.snapshots.keys().filter(|snapshot| **snapshot < kept).map(SnapshotName::path);
-    let log = objects
-        .log
-        .keys()
-        .filter(|segment| segment.last < kept.index && segment.time < oldest)
-        .map(|segment| segment.path());
+    let log = objects.log.keys().filter(|segment| segment.last < kept.index).map(|segment| segment.path());
     let gaps = objects.gaps.iter().filter(|gap| gap.last <= kept.index).map(|gap| gap.path());
     snapshots.chain(log).chain(gaps).collect()
 }
@@ -222,7 +206,6 @@ mod tests {
     use statemachine::time::MILLISECOND as MS;
 
     use super::*;
-    use crate::objects::Missing;
 
     /// Prunes the shards and returns the time ranges that remain restorable, in milliseconds.
     fn pruned(shards: &[ShardObjects], oldest: i64) -> Vec<(i64, i64)> {
@@ -234,7 +217,7 @@ mod tests {
         let moment = first_moment(&cluster, oldest * MS).expect("something can be restored");
         let kept = snapshots_to_keep(&cluster, moment, oldest * MS).expect("it can be restored");
         for (objects, kept) in cluster.shards.iter_mut().zip(kept) {
-            unused(objects, kept, oldest * MS).iter().for_each(|path| objects.remove(path));
+            unused(objects, kept).iter().for_each(|path| objects.remove(path));
         }
         assert_eq!(cluster.problems(), []);
         cluster.ranges().iter().map(|range| (range.from / MS, range.until / MS)).collect()
@@ -262,16 +245,11 @@ mod tests {
     }
 
     #[test]
-    fn lost_log_keeps_the_snapshot_before_it_unless_it_is_a_recorded_gap() {
-        let mut shard =
-            ShardObjects::example(&[(10, 100 * MS), (20, 200 * MS)], &[(11, 12, 120 * MS), (20, 25, 250 * MS)]);
-        let kept = |shard: &ShardObjects, oldest: i64| {
-            let cluster = StoredCluster { shards: vec![shard.clone()], records_gaps: true, ..StoredCluster::default() };
-            snapshots_to_keep(&cluster, 210 * MS, oldest * MS).expect("it can be restored")[0].index
-        };
-        assert_eq!([kept(&shard, 150), kept(&shard, 210)], [10, 20]);
-        shard.add(&Missing { first: 13, last: 19 }.path(), 0);
-        assert_eq!(kept(&shard, 150), 20);
+    fn the_snapshot_before_missing_log_stays_until_the_next_one_is_old_enough() {
+        let shard = ShardObjects::example(&[(10, 100 * MS), (20, 200 * MS)], &[(11, 12, 120 * MS), (20, 25, 250 * MS)]);
+        let cluster = StoredCluster { shards: vec![shard], ..StoredCluster::default() };
+        let kept = |oldest: i64| snapshots_to_keep(&cluster, 210 * MS, oldest * MS).expect("it is whole")[0].index;
+        assert_eq!([150, 210].map(kept), [10, 20]);
     }
 
     #[tokio::test]
@@ -306,13 +284,6 @@ mod tests {
             let oldest = ago(days).timestamp_nanos_opt().expect("it is recent");
             assert_eq!(unused_files(&storage, "1", objects, named, oldest).await.expect("listed").len(), count);
         }
-    }
-
-    #[test]
-    fn log_from_before_the_first_snapshot_stays_as_long_as_any_other() {
-        let shard = ShardObjects::example(&[(10, 100)], &[(1, 9, 90), (10, 20, 150)]);
-        let removed = |oldest| unused(&shard, shard.snapshots_for(100, None)[0], oldest).len();
-        assert_eq!([90, 91].map(removed), [0, 1]);
     }
 
     #[test]
