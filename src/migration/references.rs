@@ -19,8 +19,8 @@ pub fn covered(source: &Server, report: &mut Report) -> &'static str {
         return "of the source";
     }
     report.note(
-"not checked: Temporal's API cannot show a workflow that its visibility store has lost and that nothing refers to. \
-         Such a workflow stays behind; after a loss in that store, rebuild it before `finish`",
+"not checked: Temporal's API cannot show a workflow or schedule that its visibility store has lost and that nothing refers \
+         to. It stays behind; after a loss in that store, rebuild it before `finish`",
 );
     "that Temporal lists or refers to"
 }

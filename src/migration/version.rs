@@ -16,6 +16,8 @@ impl Version {
     /// Schedules no longer follow workflows that may overlap.
     pub const UNFOLLOWED_OVERLAPS: (u32, u32) = (1, 23);
     pub const ONLY_ADVANCED_VISIBILITY: (u32, u32) = (1, 24);
+    /// A backfill includes its start time.
+    pub const INCLUSIVE_BACKFILLS: (u32, u32) = (1, 24);
     /// A schedule's future times include one that jitter is delaying.
     pub const LISTS_DELAYED_TIMES: (u32, u32) = (1, 25);
     /// Descriptions of runs have the request id of their start.

@@ -29,6 +29,12 @@ def omit_newer_fields(message):
                 omit_newer_fields(inner)
 
 
+def exclude_start_times(request):
+    for backfill in request.patch.backfill_request:
+        backfill.start_time.FromNanoseconds(backfill.start_time.ToNanoseconds() + 1_000_000)
+    return request
+
+
 def own_metadata(call):
     return [pair for pair in call.invocation_metadata() if pair[0].startswith("everstep-")]
 
@@ -69,6 +75,8 @@ class Older(Relay):
             call.abort(grpc.StatusCode.INVALID_ARGUMENT, "Operation not supported. Please use on Elasticsearch")
         if method == "ListClosedWorkflowExecutions" and SCHEDULER.encode() in request:
             return self.list_closed_schedulers(api.ListClosedWorkflowExecutionsRequest.FromString(request))
+        if method == "PatchSchedule":
+            request = exclude_start_times(api.PatchScheduleRequest.FromString(request)).SerializeToString()
         answer = super().relay(path, request, call)
         if "WorkflowService" not in path:
             return answer

@@ -522,6 +522,30 @@ async def a_delayed_resumption_keeps_to_a_limit(case):
     assert described.info.num_actions + described.schedule.state.remaining_actions == 1000
 
 
+async def a_time_that_was_overdue_at_the_pause_is_taken_and_deducted(case, kind=Relay):
+    """The note then ends a millisecond before that time."""
+    case.client = await Client.connect(case.source.address, namespace=case.namespace, identity="everstep-migration")
+    case.first = datetime.now(UTC).replace(microsecond=0) - 5 * EVERY
+    ran_until, paused = case.first - timedelta(milliseconds=1), case.first + EVERY
+    times = f"It ran until {ran_until.isoformat()}, and was paused at {paused.isoformat()}"
+    state = sdk.ScheduleState(f"Paused for a migration by everstep. {times}; earlier note: ", True, True, 5)
+    action = sdk.ScheduleActionStartWorkflow("Job", id="job", task_queue="jobs")
+    definition = sdk.Schedule(action, from_first(case, timedelta(days=1)), OVERLAP, state)
+    case.schedule = await case.client.create_schedule("job", definition)
+
+    async def is_listed():
+        return [entry async for entry in await case.client.list_schedules()]
+
+    await eventually(is_listed)
+    with kind(case.source) as relay:
+        await Commands(case.target, relay, case.namespace, TRUST).run(*UNDO, "--force")
+    assert await eventually(case.times) == [case.first] and (await case.state()).remaining_actions == 4
+
+
+async def so_is_it_where_a_backfill_excludes_its_start(case):
+    await a_time_that_was_overdue_at_the_pause_is_taken_and_deducted(case, Older)
+
+
 async def resume_slowly(case, method, delay, code):
     await case.pause(limit=1000)
     async with case.killed(UNDO, "PatchSchedule", FIRST_PATCH):
@@ -1395,6 +1419,8 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         an_overdue_time_does_not_wait_for_a_delayed_one,
         an_undo_that_may_not_write_awaits_a_pause_within_its_deadline,
         a_delayed_resumption_keeps_to_a_limit,
+        a_time_that_was_overdue_at_the_pause_is_taken_and_deducted,
+        so_is_it_where_a_backfill_excludes_its_start,
         the_count_of_missed_times_outlasts_actions_on_a_slow_server,
         times_are_named_if_actions_overtake_every_update,
         a_request_that_comes_after_the_next_command_repeats_no_time,

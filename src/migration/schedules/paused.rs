@@ -28,6 +28,8 @@ impl Paused {
     /// Records as many as fit, those of an earlier command first.
     pub async fn record(server: &Server, ids: impl Iterator<Item = &String>) -> anyhow::Result<()> {
         let mut paused = Self::read(server).await?;
+        // The earlier command may not have been allowed to record its own.
+        paused.is_partial |= paused.ids.is_empty() && server.was_interrupted();
         paused.extend(ids);
         match owner::put_data(server, KEY, serde_json::to_string(&paused)?).await {
             Err(failed) if failed.is_not_offered() => Ok(()),

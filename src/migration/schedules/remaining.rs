@@ -3,7 +3,7 @@
 use proto::temporal::api::schedule::v1::ScheduleInfo;
 use proto::temporal::api::workflowservice::v1::ListScheduleMatchingTimesRequest;
 use statemachine::schedule::import::continues_after;
-use statemachine::time::{nanos_of_timestamp, timestamp, MILLISECOND};
+use statemachine::time::{nanos_of_timestamp, timestamp};
 
 use super::{jitter, scheduler, Schedule, LAG_MAX};
 use crate::server::{Failed, Server};
@@ -117,8 +117,8 @@ pub async fn times(server: &Server, id: &str, after: i64, until: i64) -> Result<
     let request = ListScheduleMatchingTimesRequest {
         namespace: server.namespace.clone(),
         schedule_id: id.into(),
-        start_time: Some(timestamp(after + MILLISECOND)),
-        end_time: Some(timestamp(until.max(after + MILLISECOND))),
+        start_time: Some(timestamp(after)),
+        end_time: Some(timestamp(until.max(after))),
     };
     Ok(server.find(request).await?.unwrap_or_default().start_time.iter().map(nanos_of_timestamp).collect())
 }

@@ -22,6 +22,7 @@ use super::{
     Span, Timing, LAG_MAX, STEPS_MAX,
 };
 use crate::server::{Failed, Server};
+use crate::version::Version;
 use crate::{now, rfc3339, uncertain};
 
 /// Maximum attempts to lower the limit of a running schedule. None succeeds if a request takes longer than its interval.
@@ -166,7 +167,7 @@ async fn make_up(
     }
     let refill = (schedule.pause.is_some() && schedule.jitter() > 0 && !server.is_everstep()).then_some(jitter::REFILL);
     let spans = Vec::from_iter(spans.into_iter().map(|(after, end)| (after, end.min(until.unwrap_or(end)))));
-    let backfills = refill.iter().chain(&spans).map(|&(after, end)| (after + MILLISECOND, end));
+    let backfills = refill.iter().chain(&spans).map(|&(after, end)| (start_after(server, after), end));
     let backfills = backfills.filter(|(start, end)| start <= end).map(|(start, end)| BackfillRequest {
         start_time: Some(timestamp(start)),
         end_time: Some(timestamp(end)),
@@ -185,6 +186,14 @@ async fn make_up(
     let patched = change::patch(server, id, schedule, patch).await?;
     overlap::name_crossed(server, id, schedule, &spans, schedule.read_at - LAG_MAX).await?;
     Ok(patched)
+}
+
+/// Returns the start of a backfill that takes the times after one. Where it would exclude its start, that must be no whole second.
+fn start_after(server: &Server, time: i64) -> i64 {
+    match server.version.is_before(Version::INCLUSIVE_BACKFILLS) {
+        true => (time + MILLISECOND).min(time - time % SECOND + SECOND - 1),
+        false => time + MILLISECOND,
+    }
 }
 
 /// Lowers the limit by `count` of the actions that were `left`. Each action changes the conflict token, so on a slow server a schedule
