@@ -68,9 +68,7 @@ pub(super) async fn with_checks(
         let folder = cluster.folder(shard);
         let (mut unused, named) = (unused(&cluster.shards[shard], kept), named_files(&cluster.shards[shard]));
         unused.iter().for_each(|path| cluster.shards[shard].remove(path));
-        if kept != BEFORE_ALL {
-            unused.extend(unused_files(storage, &folder, &cluster.shards[shard], &named, oldest).await?);
-        }
+        unused.extend(unused_files(storage, &folder, &cluster.shards[shard], &named, oldest.min(kept.time)).await?);
         objects += unused.len();
         for path in &unused {
             cluster.shards[shard].files.remove(path);
@@ -163,8 +161,9 @@ fn unused(objects: &ShardObjects, kept: SnapshotName) -> Vec<String> {
     snapshots.chain(log).chain(gaps).collect()
 }
 
-/// Returns the files that belong to no snapshot. Those of the retention period stay, because their manifest may come back. Any file may
-/// belong to a damaged one. A manifest without a checksum hides its damage, so beside one, only files go that were `named` before pruning.
+/// Returns the files that belong to no snapshot. Those written after `oldest` stay, because their manifest may come back. Any file
+/// may belong to a damaged one. A manifest without a checksum hides its damage, so beside one, a file goes only if it was `named` before
+/// this pruning.
 async fn unused_files(
     storage: &Storage,
     folder: &str,

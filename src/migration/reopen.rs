@@ -16,8 +16,8 @@ use crate::turn::{self, Turn};
 use crate::{fence, late, uncertain};
 
 const UNRECORDED: &str =
-    "not checked: `finish` could not record all the schedules that it has paused, so one that Temporal's \
-                          visibility store has lost stays paused";
+    "not checked: `finish` may have paused more schedules than it could record, so one that Temporal's visibility store has lost \
+     stays paused";
 
 /// Lets a source serve again after a `finish` for the copy `own` that did not hand the namespace over. If the source has
 /// been handed over, this changes nothing, and returns the successor.

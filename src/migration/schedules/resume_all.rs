@@ -12,6 +12,7 @@ use super::{backfill, STEPS_MAX};
 use crate::server::{Failed, Server};
 use crate::{late, now, runs};
 
+/// Maximum number of unchecked schedules that a command prints.
 const NAMED_MAX: usize = 20;
 
 /// How long a command waits for a time that jitter delays, and for a backfill.
@@ -110,6 +111,6 @@ async fn for_each(
             None => Ok(Some(error)),
         }
     };
-    let errors = futures::stream::iter(ids).map(|id| own_error(id)).buffer_unordered(runs::CONCURRENCY);
+    let errors = futures::stream::iter(ids).map(own_error).buffer_unordered(runs::CONCURRENCY);
     errors.try_filter_map(|error| async { Ok(error) }).try_collect().await
 }
