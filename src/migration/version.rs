@@ -18,6 +18,8 @@ impl Version {
     pub const ONLY_ADVANCED_VISIBILITY: (u32, u32) = (1, 24);
     /// A backfill includes its start time.
     pub const INCLUSIVE_BACKFILLS: (u32, u32) = (1, 24);
+    /// An update of a running schedule keeps the time that jitter is delaying.
+    pub const UPDATES_KEEP_DELAYED_TIMES: (u32, u32) = (1, 24);
     /// A schedule's future times include one that jitter is delaying.
     pub const LISTS_DELAYED_TIMES: (u32, u32) = (1, 25);
     /// Descriptions of runs have the request id of their start.

@@ -522,7 +522,7 @@ async def a_delayed_resumption_keeps_to_a_limit(case):
     assert described.info.num_actions + described.schedule.state.remaining_actions == 1000
 
 
-async def a_time_that_was_overdue_at_the_pause_is_taken_and_deducted(case, kind=Relay):
+async def create_as_paused_behind_a_time(case):
     """The note then ends a millisecond before that time."""
     case.client = await Client.connect(case.source.address, namespace=case.namespace, identity="everstep-migration")
     case.first = datetime.now(UTC).replace(microsecond=0) - 5 * EVERY
@@ -537,6 +537,10 @@ async def a_time_that_was_overdue_at_the_pause_is_taken_and_deducted(case, kind=
         return [entry async for entry in await case.client.list_schedules()]
 
     await eventually(is_listed)
+
+
+async def a_time_that_was_overdue_at_the_pause_is_taken_and_deducted(case, kind=Relay):
+    await create_as_paused_behind_a_time(case)
     with kind(case.source) as relay:
         await Commands(case.target, relay, case.namespace, TRUST).run(*UNDO, "--force")
     assert await eventually(case.times) == [case.first] and (await case.state()).remaining_actions == 4
@@ -544,6 +548,13 @@ async def a_time_that_was_overdue_at_the_pause_is_taken_and_deducted(case, kind=
 
 async def so_is_it_where_a_backfill_excludes_its_start(case):
     await a_time_that_was_overdue_at_the_pause_is_taken_and_deducted(case, Older)
+
+
+async def an_import_is_refused_if_a_trigger_hides_such_a_time(case):
+    await create_as_paused_behind_a_time(case)
+    await case.schedule.trigger()
+    await eventually(case.times)
+    assert "an action has overtaken times" in str(await case.commands.run("import check", code=1))
 
 
 async def resume_slowly(case, method, delay, code):
@@ -1421,6 +1432,7 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         a_delayed_resumption_keeps_to_a_limit,
         a_time_that_was_overdue_at_the_pause_is_taken_and_deducted,
         so_is_it_where_a_backfill_excludes_its_start,
+        an_import_is_refused_if_a_trigger_hides_such_a_time,
         the_count_of_missed_times_outlasts_actions_on_a_slow_server,
         times_are_named_if_actions_overtake_every_update,
         a_request_that_comes_after_the_next_command_repeats_no_time,

@@ -120,7 +120,11 @@ async fn difference(server: &Server, id: &str, schedule: &Schedule) -> Result<Op
             return Ok(Some("a waiting action may have been backfilled, and deducted from its limit".into()));
         }
     }
-    let overtaken = overtaken_since(server, id, schedule).await?.map(|paused| (paused, schedule.last_started()));
+    let overtaken = overtaken_since(server, id, schedule).await?.map(|paused| {
+        // A scheduler that lags has not taken all times until its pause.
+        let earlier = info.recent_actions.iter().map(|it| time_of(it.schedule_time)).filter(|time| *time <= paused);
+        (earlier.fold(schedule.taken_until(), i64::max).min(paused), schedule.last_started())
+    });
     for (after, until) in passed_over(schedule).into_iter().chain(overtaken) {
         if !times(server, id, after, until).await?.is_empty() {
             return Ok(Some("an action has overtaken times of an interrupted `finish`".into()));
