@@ -178,7 +178,7 @@ async fn unused_files(
     let (used, are_checked) = (named_files(objects), objects.snapshots.values().flatten().all(|it| it.is_checked));
     let is_unused = |path: &String| !used.contains(path) && (are_checked || named.contains(path));
     let files = storage.list(&format!("{folder}/files")).await?;
-    let old = files.iter().filter(|file| file.modified <= before);
+    let old = files.iter().filter(|file| file.modified < before);
     Ok(old.map(|file| format!("files/{}", file.name)).filter(is_unused).collect())
 }
 
