@@ -218,6 +218,17 @@ async def a_failure_of_the_scheduler_during_the_backfill_is_named(case):
     await case.commands.run(*UNDO, "--force", ACKNOWLEDGE)
 
 
+async def verify_names_such_a_failure_after_an_export(case):
+    await interrupt_export(case, FIRST_PATCH, "--overlap-schedules", policy=BUFFER_ALL, timeout=None)
+    await asyncio.sleep(2 * EVERY.total_seconds())
+    await case.commands.run("export finish")
+    assert "may have yet to start" in str(await case.commands.run("export verify"))
+    with TimedOut(case.temporal) as relay:
+        relay.is_due = True
+        commands = Commands(case.source, relay, case.namespace)
+        assert "may repeat or skip times" in str(await commands.run("export verify", code=1))
+
+
 async def an_export_skips_no_time_with_jitter(case):
     await case.create(jitter=EVERY)
     await Commands(case.source, case.temporal, case.namespace).run("export finish")
@@ -557,6 +568,23 @@ async def an_import_is_refused_if_a_trigger_hides_such_a_time(case):
     assert "an action has overtaken times" in str(await case.commands.run("import check", code=1))
 
 
+async def a_delayed_time_is_named_if_an_old_version_may_drop_it_with_a_deduction(case):
+    """Makes the command's update itself, which a real pause would need only after a delayed unpause."""
+
+    def deduct(it):
+        until = f"until {(case.first - EVERY).isoformat()}; earlier note: "
+        note = f"Being resumed by everstep, which has made up for the times {until}Counted {until}"
+        it.description.schedule.state = sdk.ScheduleState(note, limited_actions=True, remaining_actions=5)
+        return sdk.ScheduleUpdate(it.description.schedule)
+
+    await create_with_a_time_that_is_delayed_for_days(case)
+    own = await Client.connect(case.source.address, namespace=case.namespace, identity="everstep-migration")
+    await own.get_schedule_handle("job").update(deduct)
+    with Older(case.source) as relay:
+        errors = await Commands(case.target, relay, case.namespace, TRUST).run(*UNDO, "--force", code=1)
+    assert "which jitter was delaying as its limit was lowered" in errors
+
+
 async def resume_slowly(case, method, delay, code):
     await case.pause(limit=1000)
     async with case.killed(UNDO, "PatchSchedule", FIRST_PATCH):
@@ -794,10 +822,10 @@ async def a_pause_that_crosses_the_backfill_hides_no_skipped_time(case):
     assert (await case.state()).paused
 
 
-async def interrupt_export(case, patch):
-    await case.create()
+async def interrupt_export(case, patch, *flags, **options):
+    await case.create(**options)
     with Held(case.temporal, "PatchSchedule", "refusal", patch) as relay:
-        finish = await Commands(case.source, relay, case.namespace).start("export finish")
+        finish = await Commands(case.source, relay, case.namespace).start("export finish", *flags)
         assert await asyncio.to_thread(relay.has_arrived.wait, PATIENCE)
         finish.kill()
         await finish.communicate()
@@ -1433,6 +1461,7 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         a_time_that_was_overdue_at_the_pause_is_taken_and_deducted,
         so_is_it_where_a_backfill_excludes_its_start,
         an_import_is_refused_if_a_trigger_hides_such_a_time,
+        a_delayed_time_is_named_if_an_old_version_may_drop_it_with_a_deduction,
         the_count_of_missed_times_outlasts_actions_on_a_slow_server,
         times_are_named_if_actions_overtake_every_update,
         a_request_that_comes_after_the_next_command_repeats_no_time,
@@ -1499,6 +1528,7 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
     on_everstep = [
         a_delayed_resumption_on_everstep_skips_no_time,
         an_export_skips_no_time_with_jitter,
+        verify_names_such_a_failure_after_an_export,
         nor_does_an_export_whose_unpause_comes_after_that_delay,
         an_export_hands_over_before_it_waits_for_a_delayed_time,
         updates_around_an_export_drop_no_delayed_time,

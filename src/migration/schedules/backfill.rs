@@ -12,8 +12,9 @@ use tokio::time::sleep;
 
 use super::missed::BACKFILL;
 use super::requests::{Request, Requests};
-use super::{all_times, describe, scheduler, LAG_MAX};
-use crate::server::Server;
+use super::{all_times, describe, scheduler, Schedule, LAG_MAX};
+use crate::report::{Problem, Report};
+use crate::server::{Failed, Server};
 use crate::{now, rfc3339, time_of, uncertain};
 
 /// How many times of its backfills a scheduler takes at once.
@@ -29,6 +30,8 @@ struct Backfills {
     times: Vec<i64>,
     /// When the last one was requested.
     requested: i64,
+    /// Whether a failure of the scheduler has followed one.
+    has_failed: bool,
 }
 
 /// Waits for a schedule's backfills if their workflows may overlap, and names what a failure may have repeated or skipped. Returns
@@ -41,11 +44,9 @@ pub async fn follow(server: &Server, id: &str, until: i64) -> anyhow::Result<boo
     let (mut reached, mut reached_at) = (None, now());
     let have_ended = loop {
         let Some(schedule) = describe(server, id).await? else { return Ok(true) };
-        let info = schedule.info();
-        if backfills.have_ended(&info.recent_actions) {
-            break true;
-        } else if schedule.policies().overlap_policy() != Policy::AllowAll {
-            break info.buffer_size == 0 && backfills.times.len() <= AT_ONCE;
+        let have_ended = backfills.have_ended(&schedule);
+        if have_ended || !may_overlap(&schedule) {
+            break have_ended;
         }
         let latest = backfills.times.iter().rfind(|time| schedule.has_started(**time));
         if latest > reached {
@@ -64,6 +65,29 @@ pub async fn check(server: &Server, id: &str) -> anyhow::Result<()> {
     name_failures(server, id).await.map(drop)
 }
 
+/// Reports the failures since an export's backfills, which can outlast its `finish`.
+pub async fn verify(
+    server: &Server,
+    id: &str,
+    schedule: &Schedule,
+    cut: i64,
+    report: &mut Report,
+) -> Result<(), Failed> {
+    let unchecked = match Backfills::read(server, id, cut - LAG_MAX).await? {
+        None => "no longer shows how it has started",
+        Some(backfills) => match backfills.finding(server, id) {
+            Some(finding) => {
+                report.uncertain(Problem::new("schedule", id, finding));
+                return Ok(());
+            }
+            None if backfills.times.is_empty() || backfills.have_ended(schedule) => return Ok(()),
+            None => "may have yet to start",
+        },
+    };
+    report.note(format!("not checked: {server} {unchecked} the times of the pause for the schedule {id:?}"));
+    Ok(())
+}
+
 /// Names the backfills of this or an interrupted command if a failure has followed them, or else returns them. Returns `None` if the
 /// scheduler's history cannot be read.
 async fn name_failures(server: &Server, id: &str) -> anyhow::Result<Option<Backfills>> {
@@ -71,35 +95,53 @@ async fn name_failures(server: &Server, id: &str) -> anyhow::Result<Option<Backf
         return Ok(Some(Backfills::default()));
     }
     let since = server.interrupted_since().unwrap_or(server.connected_at) - LAG_MAX;
-    let Some(requests) = Requests::until(server, id, Request::is_own_pause, since).await? else { return Ok(None) };
-    let (mut backfills, mut has_failed) = (Backfills::default(), false);
-    for request in requests.own_since_pause().filter(|request| request.time >= since) {
-        for (after, until) in request.patch.backfill_request.iter().map(scheduler::span) {
-            let times = all_times(server, id, after, until).await?;
-            if !times.is_empty() {
-                has_failed |= request.precedes_failure;
-                backfills.requested = backfills.requested.max(request.time);
-                backfills.times.extend(times);
-            }
-        }
-    }
-    backfills.times.sort_unstable();
-    let Some((&first, &last)) = backfills.times.first().zip(backfills.times.last()).filter(|_| has_failed) else {
-        return Ok(Some(backfills));
-    };
-    let finding = format!(
-        "the schedule {id:?} may repeat or skip times from {} to {}, because its scheduler on {server} has failed as it made up for \
-         them: look for workflows that have run twice, and {BACKFILL}",
-        rfc3339(first),
-        rfc3339(last)
-    );
+    let backfills = Backfills::read(server, id, since).await?;
+    let Some(finding) = backfills.as_ref().and_then(|it| it.finding(server, id)) else { return Ok(backfills) };
     uncertain::name(server, finding).await.map(|()| Some(Backfills::default()))
 }
 
+fn may_overlap(schedule: &Schedule) -> bool {
+    schedule.policies().overlap_policy() == Policy::AllowAll
+}
+
 impl Backfills {
+    /// Returns those that were requested `since` a time, or `None` if the scheduler's history cannot be read that far.
+    async fn read(server: &Server, id: &str, since: i64) -> Result<Option<Self>, Failed> {
+        let Some(requests) = Requests::until(server, id, Request::is_own_pause, since).await? else { return Ok(None) };
+        let mut backfills = Self::default();
+        for request in requests.own_since_pause().filter(|request| request.time >= since) {
+            for (after, until) in request.patch.backfill_request.iter().map(scheduler::span) {
+                let times = all_times(server, id, after, until).await?;
+                if !times.is_empty() {
+                    backfills.has_failed |= request.precedes_failure;
+                    backfills.requested = backfills.requested.max(request.time);
+                    backfills.times.extend(times);
+                }
+            }
+        }
+        backfills.times.sort_unstable();
+        Ok(Some(backfills))
+    }
+
+    fn finding(&self, server: &Server, id: &str) -> Option<String> {
+        let (&first, &last) = self.times.first().zip(self.times.last()).filter(|_| self.has_failed)?;
+        Some(format!(
+            "the schedule {id:?} may repeat or skip times from {} to {}, because its scheduler on {server} has failed since it began to \
+             make up for them: look for workflows that have run twice, and {BACKFILL}",
+            rfc3339(first),
+            rfc3339(last)
+        ))
+    }
+
+    fn have_ended(&self, schedule: &Schedule) -> bool {
+        let info = schedule.info();
+        self.precede(&info.recent_actions)
+            || !may_overlap(schedule) && info.buffer_size == 0 && self.times.len() <= AT_ONCE
+    }
+
     /// Each round of a scheduler starts the times that are due, and then those of backfills. So they have also ended if a later time
     /// was not yet due as the action before it started.
-    fn have_ended(&self, recent: &[ScheduleActionResult]) -> bool {
+    fn precede(&self, recent: &[ScheduleActionResult]) -> bool {
         let last = self.times.last().copied().unwrap_or_default();
         let is_later =
             |it: &ScheduleActionResult| time_of(it.schedule_time) > last && time_of(it.actual_time) > self.requested;
@@ -124,7 +166,7 @@ mod tests {
                 actual_time: Some(timestamp(started)),
                 ..Default::default()
             });
-            Backfills { times: vec![10, 20, 30], requested: 45 }.have_ended(&Vec::from_iter(recent))
+            Backfills { times: vec![10, 20, 30], requested: 45, has_failed: false }.precede(&Vec::from_iter(recent))
         };
         assert!(have_ended(&[(20, 46), (30, 47)]) && have_ended(&[(50, 51), (60, 61)]));
         assert!(!have_ended(&[]) && !have_ended(&[(50, 51), (10, 52), (60, 61)]));

@@ -1,6 +1,6 @@
 //! Reads schedules, pauses them at the source for the cut (`pause`), and resumes them (`resume`).
 
-mod backfill;
+pub mod backfill;
 mod buffer;
 mod change;
 pub mod given_up;

@@ -8,7 +8,7 @@ use proto::temporal::api::schedule::v1::schedule_action::Action;
 
 use super::{retention, Phase, DELETED};
 use crate::report::{Problem, Report};
-use crate::schedules::{self, given_up, Schedule};
+use crate::schedules::{self, backfill, given_up, Schedule};
 use crate::settings::{self, Names};
 use crate::{endpoints, fence, owner, time_of, to_temporal, uncertain, Migration, Server};
 
@@ -152,6 +152,9 @@ async fn compare_schedules(
             Some(copy) => unresumed(target, &id, copy, phase, report).await?,
             None => None,
         };
+        if let (Phase::Cut(cut), Some(copy)) = (phase, &copy) {
+            backfill::verify(target, &id, copy, cut, report).await?;
+        }
         let last_change = |of: &schedules::Schedule| time_of(of.info().create_time).max(time_of(of.info().update_time));
         // The last pass may have copied a change from after the beginning of `finish`.
         let changed = Some(last_change(&original))
