@@ -43,6 +43,7 @@ pub enum Problem {
     OldDescription,
     NoProgress,
     NoSnapshot { shard: usize },
+    NoSnapshotAfterGap,
     LostFile { shard: usize, snapshot: SnapshotName, path: String },
     LostEntries { shard: usize, entries: Missing },
     Damaged { shard: usize, path: String },
@@ -55,6 +56,9 @@ impl fmt::Display for Problem {
             Self::OldDescription => write!(f, "{CLUSTER} is from before a split, and hides all later changes"),
             Self::NoProgress => write!(f, "{PROGRESS} is missing or damaged, so later changes may be lost unnoticed"),
             Self::NoSnapshot { shard } => write!(f, "shard {shard} has no snapshot"),
+            Self::NoSnapshotAfterGap => {
+                write!(f, "a snapshot after the last gap is missing or has yet to be copied, so later changes cannot be restored")
+            }
             Self::LostFile { shard, snapshot, path } => {
                 write!(f, "{shard}/{path} is missing or damaged; {shard}/{} needs it", snapshot.path())
             }
@@ -169,6 +173,9 @@ impl StoredCluster {
             }
             let lost = self.lost_entries(shard).into_iter().filter(|entries| !self.was_purged(objects, entries));
             problems.extend(lost.map(|entries| Problem::LostEntries { shard, entries }));
+        }
+        if problems.is_empty() && self.latest().is_some_and(|latest| Some(latest) < self.copied_until()) {
+            problems.push(Problem::NoSnapshotAfterGap);
         }
         problems
     }
@@ -313,6 +320,16 @@ mod tests {
         assert_eq!(cluster.problems(), [lost(0, 10, 11)], "version 0.2.0 went on with a snapshot after a purge");
         cluster.records_gaps = true;
         assert_eq!(cluster.problems(), [Problem::NoProgress, lost(0, 10, 11), lost(1, 10, 20)]);
+    }
+
+    #[test]
+    fn the_log_after_the_last_gap_needs_a_snapshot() {
+        let mut shard = ShardObjects::example(&[(1, 50 * MS), (25, 300 * MS)], &[(2, 9, 120 * MS), (21, 30, 400 * MS)]);
+        shard.gaps.push(Missing { first: 10, last: 20 });
+        let mut cluster = StoredCluster { shards: vec![shard], ..StoredCluster::default() };
+        assert_eq!(cluster.problems(), []);
+        cluster.shards[0].snapshots.pop_last();
+        assert_eq!(cluster.problems(), [Problem::NoSnapshotAfterGap]);
     }
 
     #[test]

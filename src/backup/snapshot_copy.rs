@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use anyhow::{anyhow, bail, ensure, Context};
 use bytes::Bytes;
+use chrono::DateTime;
 use everstep_storage::FileHash;
 use proto::everstep::backup::v1::{
     copy_snapshot_request, snapshot_part, CopySnapshotRequest, Files, SnapshotPart, SnapshotStart,
@@ -96,13 +97,11 @@ impl Copies {
         let answer = in_time(replica.client.copy_snapshot(ReceiverStream::new(queue))).await;
         let mut parts = answer.map_err(Failure::Node)?.into_inner();
         let (name, manifest) = read_start(&mut parts).await.map_err(Failure::Node)?;
-        let missing: Vec<&SnapshotFile> = {
-            let (objects, mut seen) = (&self.known().stored.shards[shard], BTreeSet::new());
-            if objects.complete_snapshots().any(|(stored, _)| stored.index == name.index) {
-                return Ok(());
-            }
-            manifest.files.iter().filter(|file| !objects.has_file(file) && seen.insert(&file.hash)).collect()
-        };
+        if self.known().stored.shards[shard].complete_snapshots().any(|(stored, _)| stored.index == name.index) {
+            return Ok(());
+        }
+        let mut stored = self.reusable_files(shard, &manifest).await.map_err(Failure::Storage)?;
+        let missing = Vec::from_iter(manifest.files.iter().filter(|file| stored.insert(file_path(file))));
         let names = missing.iter().map(|file| file.name.clone()).collect();
         send(copy_snapshot_request::Kind::Files(Files { names }))?;
         for file in missing {
@@ -113,6 +112,27 @@ impl Copies {
         self.storage.write(&path, encode_manifest(&manifest).into()).await.map_err(Failure::Storage)?;
         self.known().stored.shards[shard].snapshots.insert(name, Some(manifest));
         Ok(())
+    }
+
+    /// Returns the stored files of a new snapshot that the previous one names, or that were written since. Pruning could remove any other
+    /// file together with older snapshots while the new manifest is missing.
+    async fn reusable_files(&self, shard: usize, manifest: &SnapshotManifest) -> anyhow::Result<BTreeSet<String>> {
+        let (mut stored, mut others, since) = {
+            let objects = &self.known().stored.shards[shard];
+            let stored = BTreeSet::from_iter(manifest.files.iter().filter(|it| objects.has_file(it)).map(file_path));
+            let previous = objects.snapshots.iter().rev().find_map(|(name, it)| Some((name.time, it.as_ref()?)));
+            let Some((time, previous)) = previous else { return Ok(stored) };
+            let others = &stored - &previous.files.iter().map(file_path).collect();
+            (stored, others, DateTime::from_timestamp_nanos(time))
+        };
+        if !others.is_empty() {
+            let files = self.storage.list(&format!("{}/files", self.folder(shard))).await?;
+            for file in files.iter().filter(|file| file.modified >= since) {
+                others.remove(&format!("files/{}", file.name));
+            }
+        }
+        stored.retain(|path| !others.contains(path));
+        Ok(stored)
     }
 
     async fn copy_file(

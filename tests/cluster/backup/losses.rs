@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::{Duration, SystemTime};
 
 use everstep::node::Node;
 
@@ -117,6 +118,25 @@ async fn moments_are_reported_as_lost_until_their_files_are_put_back() {
         fs_err::copy(&file, folder.join(file.file_name().expect("it has one"))).expect("copied");
     }
     assert_eq!(beginning(), Some(before));
+    site.node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_snapshot_reuses_no_file_that_pruning_could_remove_while_its_manifest_is_missing() {
+    let site = copied().await;
+    let top = entries(&site.storage()).remove(0);
+    let (file, manifest) = (newest_file(&top), last(&top.join("2/snapshots")));
+    let modified = || fs_err::metadata(&file).and_then(|it| it.modified()).expect("it exists");
+    // The file is now like one of an interrupted copy, and then like one of an earlier snapshot from another replica.
+    let (written, long_ago) = (modified(), SystemTime::now() - Duration::from_secs(10 * 24 * 3600));
+    remove(&manifest);
+    site.create();
+    assert_eq!(modified(), written);
+
+    remove(&last(&top.join("2/snapshots")));
+    fs_err::File::open(&file).expect("it exists").file().set_modified(long_ago).expect("it is ours");
+    site.create();
+    assert!(modified() > written);
     site.node.shutdown().await;
 }
 
