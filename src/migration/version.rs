@@ -11,6 +11,8 @@ pub struct Version(pub String);
 
 impl Version {
     const OLDEST: (u32, u32) = (1, 20);
+    /// A patch of a running schedule keeps the time that jitter is delaying, unless it has a backfill.
+    pub const PATCHES_KEEP_DELAYED_TIMES: (u32, u32) = (1, 22);
     /// Descriptions of schedules count the waiting actions.
     pub const BUFFER_SIZE: (u32, u32) = (1, 23);
     /// Schedules no longer follow workflows that may overlap.
@@ -20,7 +22,7 @@ impl Version {
     pub const INCLUSIVE_BACKFILLS: (u32, u32) = (1, 24);
     /// An update of a running schedule keeps the time that jitter is delaying.
     pub const UPDATES_KEEP_DELAYED_TIMES: (u32, u32) = (1, 24);
-    /// A schedule's future times include one that jitter is delaying.
+    /// A schedule's future times include one that jitter is delaying, and no backfill drops it.
     pub const LISTS_DELAYED_TIMES: (u32, u32) = (1, 25);
     /// Descriptions of runs have the request id of their start.
     const START_REQUEST_IDS: (u32, u32) = (1, 28);

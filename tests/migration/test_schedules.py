@@ -533,15 +533,15 @@ async def a_delayed_resumption_keeps_to_a_limit(case):
     assert described.info.num_actions + described.schedule.state.remaining_actions == 1000
 
 
-async def create_as_paused_behind_a_time(case):
+async def create_as_paused_behind_a_time(case, policy=OVERLAP, limit=5):
     """The note then ends a millisecond before that time."""
     case.client = await Client.connect(case.source.address, namespace=case.namespace, identity="everstep-migration")
     case.first = datetime.now(UTC).replace(microsecond=0) - 5 * EVERY
     ran_until, paused = case.first - timedelta(milliseconds=1), case.first + EVERY
     times = f"It ran until {ran_until.isoformat()}, and was paused at {paused.isoformat()}"
-    state = sdk.ScheduleState(f"Paused for a migration by everstep. {times}; earlier note: ", True, True, 5)
+    state = sdk.ScheduleState(f"Paused for a migration by everstep. {times}; earlier note: ", True, limit > 0, limit)
     action = sdk.ScheduleActionStartWorkflow("Job", id="job", task_queue="jobs")
-    definition = sdk.Schedule(action, from_first(case, timedelta(days=1)), OVERLAP, state)
+    definition = sdk.Schedule(action, from_first(case, timedelta(days=1)), policy, state)
     case.schedule = await case.client.create_schedule("job", definition)
 
     async def is_listed():
@@ -568,21 +568,29 @@ async def an_import_is_refused_if_a_trigger_hides_such_a_time(case):
     assert "an action has overtaken times" in str(await case.commands.run("import check", code=1))
 
 
-async def a_delayed_time_is_named_if_an_old_version_may_drop_it_with_a_deduction(case):
-    """Makes the command's update itself, which a real pause would need only after a delayed unpause."""
+async def such_a_time_is_taken_after_the_workflow_of_a_later_trigger(case):
+    """An old version does not tell whether times wait behind a running workflow."""
 
-    def deduct(it):
-        until = f"until {(case.first - EVERY).isoformat()}; earlier note: "
-        note = f"Being resumed by everstep, which has made up for the times {until}Counted {until}"
-        it.description.schedule.state = sdk.ScheduleState(note, limited_actions=True, remaining_actions=5)
-        return sdk.ScheduleUpdate(it.description.schedule)
+    async def has_started():
+        return case.first in await case.times()
 
+    await create_as_paused_behind_a_time(case, BUFFER_ALL, limit=0)
+    await case.schedule.trigger()
+    (triggered,) = await eventually(case.times)
+    with Older(case.source) as relay:
+        await Commands(case.target, relay, case.namespace, TRUST).run(*UNDO, "--force")
+    await case.client.get_workflow_handle(f"job-{triggered:%Y-%m-%dT%H:%M:%SZ}").terminate()
+    await eventually(has_started)
+
+
+async def a_delayed_time_is_named_if_an_old_version_may_drop_it_for_a_request(case):
     await create_with_a_time_that_is_delayed_for_days(case)
     own = await Client.connect(case.source.address, namespace=case.namespace, identity="everstep-migration")
-    await own.get_schedule_handle("job").update(deduct)
+    note = f"Being resumed by everstep, which has made up for the times until {case.first.isoformat()}; earlier note: "
+    await own.get_schedule_handle("job").unpause(note=note)
     with Older(case.source) as relay:
         errors = await Commands(case.target, relay, case.namespace, TRUST).run(*UNDO, "--force", code=1)
-    assert "which jitter was delaying as its limit was lowered" in errors
+    assert "which jitter was delaying as it was resumed" in errors
 
 
 async def resume_slowly(case, method, delay, code):
@@ -1461,7 +1469,8 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         a_time_that_was_overdue_at_the_pause_is_taken_and_deducted,
         so_is_it_where_a_backfill_excludes_its_start,
         an_import_is_refused_if_a_trigger_hides_such_a_time,
-        a_delayed_time_is_named_if_an_old_version_may_drop_it_with_a_deduction,
+        such_a_time_is_taken_after_the_workflow_of_a_later_trigger,
+        a_delayed_time_is_named_if_an_old_version_may_drop_it_for_a_request,
         the_count_of_missed_times_outlasts_actions_on_a_slow_server,
         times_are_named_if_actions_overtake_every_update,
         a_request_that_comes_after_the_next_command_repeats_no_time,

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use super::missed::BACKFILL;
 use super::requests::{Request, Requests};
-use super::{all_times, describe, scheduler, Schedule, LAG_MAX};
+use super::{all_times, describe, jitter, scheduler, Schedule, LAG_MAX};
 use crate::report::{Problem, Report};
 use crate::server::{Failed, Server};
 use crate::{now, rfc3339, time_of, uncertain};
@@ -73,18 +73,18 @@ pub async fn verify(
     cut: i64,
     report: &mut Report,
 ) -> Result<(), Failed> {
-    let unchecked = match Backfills::read(server, id, cut - LAG_MAX).await? {
-        None => "no longer shows how it has started",
+    let (unchecked, advice) = match Backfills::read(server, id, cut - LAG_MAX).await? {
+        None => ("no longer shows how it has started", ""),
         Some(backfills) => match backfills.finding(server, id) {
             Some(finding) => {
                 report.uncertain(Problem::new("schedule", id, finding));
                 return Ok(());
             }
             None if backfills.times.is_empty() || backfills.have_ended(schedule) => return Ok(()),
-            None => "may have yet to start",
+            None => ("may have yet to start", ": verify again once it has"),
         },
     };
-    report.note(format!("not checked: {server} {unchecked} the times of the pause for the schedule {id:?}"));
+    report.note(format!("not checked: {server} {unchecked} the times of the pause for the schedule {id:?}{advice}"));
     Ok(())
 }
 
@@ -95,6 +95,7 @@ async fn name_failures(server: &Server, id: &str) -> anyhow::Result<Option<Backf
         return Ok(Some(Backfills::default()));
     }
     let since = server.interrupted_since().unwrap_or(server.connected_at) - LAG_MAX;
+    jitter::name_dropped(server, id, since).await?;
     let backfills = Backfills::read(server, id, since).await?;
     let Some(finding) = backfills.as_ref().and_then(|it| it.finding(server, id)) else { return Ok(backfills) };
     uncertain::name(server, finding).await.map(|()| Some(Backfills::default()))

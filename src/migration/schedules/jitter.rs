@@ -10,11 +10,12 @@ use proto::temporal::api::common::v1::WorkflowExecution;
 use statemachine::time::{nanos_of_timestamp, HOUR, MILLISECOND, SECOND};
 use tokio::time::sleep;
 
-use super::requests::Requests;
+use super::missed::BACKFILL;
+use super::requests::{Request, Requests};
 use super::{all_times, before_delayed, describe, times, Refused, Schedule, Span, LAG_MAX};
 use crate::server::{Failed, Server};
 use crate::version::Version;
-use crate::{now, rfc3339, runs, time_of};
+use crate::{now, rfc3339, runs, time_of, uncertain};
 
 /// A span without any time, in the year 2198. Temporal fills the cache anew for a span before the cached ones, so after this one's
 /// backfill, the next begins by nominal times. From the cache, it would begin by due times, which differ from Everstep's.
@@ -185,6 +186,40 @@ pub async fn fate(server: &Server, id: &str, schedule: &Schedule, after: i64, en
     Ok(Fate::Taken)
 }
 
+/// Names the delayed times that an old version may have dropped for the requests which followed the end of a pause, `since` a time.
+pub async fn name_dropped(server: &Server, id: &str, since: i64) -> anyhow::Result<()> {
+    if !server.version.is_before(Version::LISTS_DELAYED_TIMES) {
+        return Ok(());
+    }
+    let Some(schedule) = describe(server, id).await?.filter(|it| it.jitter() > 0) else { return Ok(()) };
+    let requests = Requests::until(server, id, Request::is_own_pause, since).await?.unwrap_or_default();
+    for request in requests.own_since_pause().filter(|it| it.time >= since && may_drop(it, &server.version)) {
+        let Some(due) = delayed_at(server, id, &schedule, request.handled.unwrap_or_else(now)).await? else { continue };
+        let has_had_action = schedule.has_had_actions() || schedule.last_started() > due;
+        if has_had_action && !has_workflow(server, &schedule, nominal_time(server, id, &schedule, due).await?).await? {
+            let finding = format!(
+                "the schedule {id:?} may skip its time {}, which jitter was delaying as it was resumed: after that time, {BACKFILL}",
+                rfc3339(due)
+            );
+            uncertain::name(server, finding).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether a migration's request is for a running schedule, and can remove a delayed time from the cache.
+fn may_drop(request: &Request, version: &Version) -> bool {
+    let is_resuming = request.steps().resumed_after.is_some();
+    if request.is_update {
+        return is_resuming && version.is_before(Version::UPDATES_KEEP_DELAYED_TIMES);
+    }
+    let kept_since = match request.patch.backfill_request.is_empty() {
+        true => Version::PATCHES_KEEP_DELAYED_TIMES,
+        false => Version::LISTS_DELAYED_TIMES,
+    };
+    !is_resuming && !request.patch.unpause.is_empty() && version.is_before(kept_since)
+}
+
 /// A nominal time is a whole second, and a list has a time only if it begins before that.
 async fn nominal_time(server: &Server, id: &str, schedule: &Schedule, due: i64) -> Result<i64, Failed> {
     let (mut before, mut nominal) = (due.saturating_sub(schedule.jitter()).max(0) / SECOND - 1, due / SECOND);
@@ -204,4 +239,33 @@ async fn has_workflow(server: &Server, schedule: &Schedule, nominal: i64) -> Res
     let run = WorkflowExecution { workflow_id: format!("{prefix}{suffix}"), run_id: String::new() };
     let mut recent = schedule.info().recent_actions.into_iter().filter_map(|action| action.start_workflow_result);
     Ok(recent.any(|run| run.workflow_id.ends_with(&suffix)) || runs::describe(server, &run).await?.is_some())
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::temporal::api::schedule::v1::{SchedulePatch, ScheduleState};
+
+    use super::*;
+    use crate::schedules::note::Steps;
+
+    #[test]
+    fn each_request_for_a_running_schedule_keeps_a_delayed_time_from_some_version_on() {
+        let resuming = Steps { resumed_after: Some(SECOND), ..Default::default() }.note("");
+        let kept_since = |is_update, note: &str, backfills| {
+            let mut request = Request::default();
+            request.patch = SchedulePatch {
+                unpause: note.into(),
+                backfill_request: vec![Default::default(); backfills],
+                ..Default::default()
+            };
+            (request.is_update, request.state) =
+                (is_update, Some(ScheduleState { notes: note.into(), ..Default::default() }));
+            (20..).find(|minor| !may_drop(&request, &Version(format!("1.{minor}.0"))))
+        };
+        assert_eq!(kept_since(false, &resuming, 1), Some(20), "it ends the pause");
+        assert_eq!(
+            [kept_since(false, "own", 0), kept_since(true, &resuming, 0), kept_since(false, "own", 1)],
+            [22, 24, 25].map(Some)
+        );
+    }
 }

@@ -23,7 +23,7 @@ use super::{
 };
 use crate::server::{Failed, Server};
 use crate::version::Version;
-use crate::{now, rfc3339, time_of, uncertain};
+use crate::{now, rfc3339, uncertain};
 
 /// Maximum attempts to lower the limit of a running schedule. None succeeds if a request takes longer than its interval.
 const DEDUCTIONS_MAX: usize = 8;
@@ -79,7 +79,6 @@ pub(super) async fn resume(server: &Server, id: &str) -> anyhow::Result<()> {
                 change::update(server, id, &schedule, schedule.stored.clone()).await?
             }
             (None, Some(after)) => {
-                name_dropped_by_deduction(server, id, &schedule).await?;
                 let (mut span, left) = missed::since(server, id, &schedule, after).await?.unzip();
                 deductions += usize::from(schedule.stored.limited_actions && schedule.counted_until.is_none());
                 if let Some(span) = span.take_if(|_| deductions > DEDUCTIONS_MAX && schedule.counted_until.is_none()) {
@@ -115,22 +114,6 @@ async fn name_overtaken_deduction(server: &Server, id: &str, (after, until): Spa
          for them: {}",
         rfc3339(after),
         rfc3339(until),
-        missed::BACKFILL
-    );
-    uncertain::name(server, finding).await
-}
-
-/// Names the time that jitter was delaying as an old version of Temporal has lowered the limit of the running schedule.
-async fn name_dropped_by_deduction(server: &Server, id: &str, schedule: &Schedule) -> anyhow::Result<()> {
-    let may_drop = schedule.counted_until.is_some() && server.version.is_before(Version::UPDATES_KEEP_DELAYED_TIMES);
-    if !may_drop || !schedule.has_had_actions() {
-        return Ok(());
-    }
-    let delayed = jitter::delayed_at(server, id, schedule, time_of(schedule.info().update_time)).await?;
-    let Some(due) = delayed.filter(|due| !schedule.has_started(*due)) else { return Ok(()) };
-    let finding = format!(
-        "the schedule {id:?} may skip its time {}, which jitter was delaying as its limit was lowered: {}",
-        rfc3339(due),
         missed::BACKFILL
     );
     uncertain::name(server, finding).await
