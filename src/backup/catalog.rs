@@ -138,6 +138,11 @@ impl StoredCluster {
         TimeRange { from: 0, until }.in_milliseconds().map(|range| range.until)
     }
 
+    /// Returns whether some moment can be restored, but not the last one that was copied.
+    pub(super) fn lacks_latest_moment(&self) -> bool {
+        self.latest().is_some_and(|latest| Some(latest) < self.copied_until())
+    }
+
     /// Returns the time ranges that cannot be restored, between the first restorable moment and the end of the backup.
     pub fn gaps(&self) -> Vec<TimeRange> {
         let ranges = self.ranges();
@@ -174,7 +179,7 @@ impl StoredCluster {
             let lost = self.lost_entries(shard).into_iter().filter(|entries| !self.was_purged(objects, entries));
             problems.extend(lost.map(|entries| Problem::LostEntries { shard, entries }));
         }
-        if problems.is_empty() && self.latest().is_some_and(|latest| Some(latest) < self.copied_until()) {
+        if problems.is_empty() && self.lacks_latest_moment() {
             problems.push(Problem::NoSnapshotAfterGap);
         }
         problems

@@ -63,6 +63,8 @@ pub(super) async fn with_checks(
     else {
         return Ok(Pruned { damaged, ..Pruned::default() });
     };
+    // The latest changes may depend on a missing manifest, which can name any file.
+    let oldest = if cluster.lacks_latest_moment() { BEFORE_ALL.time } else { oldest };
     let (bytes, mut objects) = (cluster.bytes(), 0);
     for (shard, kept) in kept.into_iter().enumerate() {
         let folder = cluster.folder(shard);
@@ -282,6 +284,24 @@ mod tests {
         ] {
             let oldest = ago(days).timestamp_nanos_opt().expect("it is recent");
             assert_eq!(unused_files(&storage, "1", objects, named, oldest).await.expect("listed").len(), count);
+        }
+    }
+
+    #[tokio::test]
+    async fn no_file_goes_while_the_snapshot_after_the_last_gap_is_missing() {
+        let folder = tempfile::tempdir().expect("a directory");
+        let storage = Storage::open(&folder.path().to_string_lossy()).expect("it exists");
+        storage.write("uuid/0/files/aa", "rows".into()).await.expect("written");
+        let file = fs_err::File::open(folder.path().join("uuid/0/files/aa")).expect("it exists");
+        file.file().set_modified(DateTime::from_timestamp_nanos(MS).into()).expect("it is ours");
+        let log = [(11, 19, 190 * MS), (30, 35, 350 * MS)];
+        for (log, count) in [(&log[..1], 1), (&log[..], 0)] {
+            let mut shard = ShardObjects::example(&[(10, 100 * MS)], log);
+            shard.snapshots.values_mut().flatten().for_each(|manifest| manifest.is_checked = true);
+            let cluster = StoredCluster { uuid: "uuid".into(), shards: vec![shard], ..StoredCluster::default() };
+            let pruned =
+                with_checks(&storage, cluster, Duration::ZERO, true, &mut FileChecks::new(u64::MAX), None).await;
+            assert_eq!(pruned.expect("it is read").objects, count);
         }
     }
 
