@@ -89,7 +89,7 @@ pub async fn verify(
 }
 
 /// Names the backfills of this or an interrupted command if a failure has followed them, or else returns them. Returns `None` if the
-/// scheduler's history cannot be read.
+/// scheduler's history cannot be read. Also names the delayed times that the command's requests may have dropped.
 async fn name_failures(server: &Server, id: &str) -> anyhow::Result<Option<Backfills>> {
     if server.is_everstep() {
         return Ok(Some(Backfills::default()));
@@ -127,8 +127,8 @@ impl Backfills {
     fn finding(&self, server: &Server, id: &str) -> Option<String> {
         let (&first, &last) = self.times.first().zip(self.times.last()).filter(|_| self.has_failed)?;
         Some(format!(
-            "the schedule {id:?} may repeat or skip times from {} to {}, because its scheduler on {server} has failed since it began to \
-             make up for them: look for workflows that have run twice, and {BACKFILL}",
+            "the schedule {id:?} may repeat or skip times from {} to {}, because a task or a start of its scheduler on {server} has \
+             failed since it began to make up for them: look for workflows that have run twice, and {BACKFILL}",
             rfc3339(first),
             rfc3339(last)
         ))

@@ -24,7 +24,7 @@ pub async fn in_pause(server: &Server, id: &str, schedule: &Schedule, pause: Pau
     }
     if all.buffer_size > 0 || schedule.hides_buffer(server) {
         let paused = scheduler::paused_at(server, id, pause.time).await?.unwrap_or(pause.time);
-        // The times until the pause were skipped or are waiting, unless no workflow of that time holds them back.
+        // Times before the pause can still be waiting only behind a workflow from before it. Otherwise the pause has dropped them.
         if scheduler::lets_wait(schedule.policies().overlap_policy()) && !schedule.runs_only_after(paused) {
             taken_until = jitter::dealt_with(server, id, schedule, paused).await?;
         }
