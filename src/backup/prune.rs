@@ -58,7 +58,7 @@ pub(super) async fn with_checks(
     scratch: Option<&Path>,
 ) -> anyhow::Result<Pruned> {
     let oldest = everstep_base::clock::now().saturating_sub(i64::try_from(keep.as_nanos()).unwrap_or(i64::MAX));
-    let mut damaged = Vec::new();
+    let mut damaged = Vec::from_iter(cluster.problems().into_iter().next().filter(|_| cluster.lacks_latest_moment()));
     let Some(kept) = intact_snapshots_to_keep(storage, &mut cluster, oldest, (checks, scratch), &mut damaged).await?
     else {
         return Ok(Pruned { damaged, ..Pruned::default() });
@@ -301,7 +301,8 @@ mod tests {
             let cluster = StoredCluster { uuid: "uuid".into(), shards: vec![shard], ..StoredCluster::default() };
             let pruned =
                 with_checks(&storage, cluster, Duration::ZERO, true, &mut FileChecks::new(u64::MAX), None).await;
-            assert_eq!(pruned.expect("it is read").objects, count);
+            let Pruned { objects, damaged, .. } = pruned.expect("it is read");
+            assert_eq!((objects, damaged.len()), (count, 1 - count));
         }
     }
 
