@@ -25,15 +25,22 @@ impl Namespaces {
                 continue;
             }
             let made = Self { run, nodes: nodes.to_vec(), troubles: Mutex::default() };
-            let address = format!("{}/24", made.address(0));
-            ip(&["address", "add", &address, "dev", &bridge]).await?;
-            ip(&["link", "set", &bridge, "up"]).await?;
-            for &node in nodes {
-                made.add(node).await.with_context(|| format!("namespace of node {node}"))?;
+            if let Err(error) = made.connect(&bridge).await {
+                made.remove().await;
+                return Err(error);
             }
             return Ok(made);
         }
         bail!("no bridge could be made: netns mode needs root and iproute2")
+    }
+
+    async fn connect(&self, bridge: &str) -> anyhow::Result<()> {
+        ip(&["address", "add", &format!("{}/24", self.address(0)), "dev", bridge]).await?;
+        ip(&["link", "set", bridge, "up"]).await?;
+        for &node in &self.nodes {
+            self.add(node).await.with_context(|| format!("namespace of node {node}"))?;
+        }
+        Ok(())
     }
 
     /// Node 0 is the host, where the clients are.
