@@ -37,6 +37,11 @@ impl Failed {
         self.status.code() == Code::NotFound && !self.status.message().starts_with("Namespace ")
     }
 
+    /// Returns whether the connection has failed, so that the status is not the server's.
+    pub fn is_unreached(&self) -> bool {
+        std::error::Error::source(&self.status).is_some()
+    }
+
     /// Returns whether the server lacks the feature, or keeps it from this caller.
     pub fn is_not_offered(&self) -> bool {
         matches!(self.status.code(), Code::Unimplemented | Code::PermissionDenied)

@@ -271,7 +271,7 @@ impl Server {
                 Internal => attempt < INTERNAL_ATTEMPTS,
                 _ => failed.is_between_tasks() && began.elapsed() < TASK_RETRY_MAX,
             };
-            let is_reached = self.has_answered.load(Relaxed) || std::error::Error::source(&failed.status).is_none();
+            let is_reached = self.has_answered.load(Relaxed) || !failed.is_unreached();
             if !may_pass || began.elapsed() >= if is_reached { PATIENCE } else { FIRST_PATIENCE } {
                 return Err(failed);
             }

@@ -102,7 +102,11 @@ pub async fn obstacle_of_target(target: &Server) -> Option<Problem> {
         .err()
         .filter(|failed| failed.status.code() != Code::InvalidArgument)?;
     let needs = "it must offer its AdminService, and have `clusterMetadata.enableGlobalNamespace: true`";
-    Some(Problem::new("server", &target.to_string(), format!("{needs}: {}", failed.status.message())))
+    let reason = match failed.is_unreached() || failed.status.code() == Code::DeadlineExceeded {
+        true => format!("it has not answered, so run the command again: {failed}"),
+        false => format!("{needs}: {}", failed.status.message()),
+    };
+    Some(Problem::new("server", &target.to_string(), reason))
 }
 
 /// Describes the open runs, and reports those that cannot go on at Temporal after waiting that long for a worker.
