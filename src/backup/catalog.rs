@@ -44,6 +44,7 @@ pub enum Problem {
     NoProgress,
     NoSnapshot { shard: usize },
     NoSnapshotAfterGap,
+    LostManifest { shard: usize, snapshot: SnapshotName },
     LostFile { shard: usize, snapshot: SnapshotName, path: String },
     LostEntries { shard: usize, entries: Missing },
     Damaged { shard: usize, path: String },
@@ -58,6 +59,14 @@ impl fmt::Display for Problem {
             Self::NoSnapshot { shard } => write!(f, "shard {shard} has no snapshot"),
             Self::NoSnapshotAfterGap => {
                 write!(f, "a snapshot after the last gap is missing or has yet to be copied, so later changes cannot be restored")
+            }
+            Self::LostManifest { shard, snapshot } => {
+                write!(
+                    f,
+                    "{shard}/{} is damaged or missing; {shard}/{} names it",
+                    snapshot.path(),
+                    snapshot.expected_path()
+                )
             }
             Self::LostFile { shard, snapshot, path } => {
                 write!(f, "{shard}/{path} is missing or damaged; {shard}/{} needs it", snapshot.path())
@@ -169,6 +178,7 @@ impl StoredCluster {
             }
             for (&snapshot, manifest) in &objects.snapshots {
                 problems.extend(match manifest {
+                    None if objects.expected.contains(&snapshot) => Some(Problem::LostManifest { shard, snapshot }),
                     None => Some(Problem::Damaged { shard, path: snapshot.path() }),
                     Some(manifest) => {
                         let lost = manifest.files.iter().find(|file| !objects.has_file(file));
@@ -215,14 +225,9 @@ pub(super) async fn read_progress(storage: &Storage, uuid: &str) -> anyhow::Resu
 }
 
 async fn list_shard(storage: &Storage, folder: &str) -> anyhow::Result<ShardObjects> {
-    let mut objects = ShardObjects::default();
     // List in the reverse of the order of writing (manifests before their files), so that a backup in progress does not
     // appear to have lost objects.
-    for kind in ["snapshots", "files", "log", "gaps"] {
-        for object in storage.list(&format!("{folder}/{kind}")).await? {
-            objects.add(&format!("{kind}/{}", object.name), object.bytes);
-        }
-    }
+    let mut objects = list_kinds(storage, folder, &["expected", "snapshots", "files", "log", "gaps"]).await?;
     let read = |name: SnapshotName| async move {
         match storage.read(&format!("{folder}/{}", name.path())).await {
             Err(error) if error.is::<Damaged>() => Ok(Some((name, None))),
@@ -233,6 +238,23 @@ async fn list_shard(storage: &Storage, folder: &str) -> anyhow::Result<ShardObje
     let names = stream::iter(std::mem::take(&mut objects.snapshots).into_keys());
     let manifests: Vec<_> = names.map(read).buffered(READS_MAX).try_collect().await?;
     objects.snapshots = manifests.into_iter().flatten().collect();
+    if objects.expected.iter().any(|name| !objects.snapshots.contains_key(name)) {
+        // The manifest may have been pruned after the listing.
+        objects.expected = &objects.expected & &list_kinds(storage, folder, &["expected"]).await?.expected;
+        for &name in &objects.expected {
+            objects.snapshots.entry(name).or_default();
+        }
+    }
+    Ok(objects)
+}
+
+async fn list_kinds(storage: &Storage, folder: &str, kinds: &[&str]) -> anyhow::Result<ShardObjects> {
+    let mut objects = ShardObjects::default();
+    for kind in kinds {
+        for object in storage.list(&format!("{folder}/{kind}")).await? {
+            objects.add(&format!("{kind}/{}", object.name), object.bytes);
+        }
+    }
     Ok(objects)
 }
 

@@ -341,7 +341,7 @@ impl Copies {
         format!("{}/{shard}", self.source.uuid)
     }
 
-    /// Stores a log segment or gap record, and adds it to the in-memory catalog.
+    /// Stores a log segment or an empty record, and adds it to the in-memory catalog.
     pub(super) async fn write(&self, shard: usize, path: &str, data: Bytes) -> anyhow::Result<()> {
         let bytes = data.len() as u64;
         self.storage.write(&format!("{}/{path}", self.folder(shard)), data).await?;

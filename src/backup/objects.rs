@@ -7,12 +7,14 @@
 //! <UUID of the cluster>/seals/<seal number>                the cluster used this storage when it was sealed
 //! <UUID of the cluster>/<shard>/files/<hash>               files of snapshots, each stored once
 //! <UUID of the cluster>/<shard>/snapshots/<index>-<time>   a snapshot's manifest: last entry, and a time after it
+//! <UUID of the cluster>/<shard>/expected/<index>-<time>    empty: that manifest was stored, and has not been pruned
 //! <UUID of the cluster>/<shard>/log/<first>-<last>-<time>  entries; all up to that time are in this object or before
 //! <UUID of the cluster>/<shard>/gaps/<first>-<last>        empty: these entries could no longer be copied
 //! ```
 //! Times are nanoseconds since the epoch. Version 0.2.0 neither writes nor reads `progress.json`, `claims`, `seals` and `gaps`.
+//! Versions before 0.4.0 ignore `expected`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use proto::everstep::peer::v1::{SnapshotFile, SnapshotManifest};
 use proto::Message;
@@ -188,6 +190,11 @@ impl SnapshotName {
         format!("snapshots/{:020}-{:020}", self.index, self.time)
     }
 
+    /// Returns the path of the record that reveals the loss of the manifest. It is written after the manifest, and deleted before it.
+    pub(super) fn expected_path(&self) -> String {
+        format!("expected/{:020}-{:020}", self.index, self.time)
+    }
+
     /// Decodes this snapshot's manifest. Returns `None` if it is damaged or belongs to another index.
     pub(super) fn manifest(&self, object: &[u8]) -> Option<SnapshotManifest> {
         let manifest = match object.strip_prefix(&CHECKSUM_FIELD) {
@@ -222,8 +229,9 @@ pub(super) fn file_path(file: &SnapshotFile) -> String {
 /// One shard's objects in a backup storage, sorted by name.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct ShardObjects {
-    /// Each snapshot's manifest; `None` if the manifest is damaged.
+    /// Each snapshot's manifest; `None` if the manifest is damaged, or missing although it is expected.
     pub snapshots: BTreeMap<SnapshotName, Option<SnapshotManifest>>,
+    pub expected: BTreeSet<SnapshotName>,
     /// The log segments and their sizes in bytes.
     pub log: BTreeMap<LogName, u64>,
     pub gaps: Vec<Missing>,
@@ -245,6 +253,9 @@ impl ShardObjects {
             ("snapshots", Some(&[index, at])) => {
                 self.snapshots.insert(SnapshotName { index, time: time(at) }, None);
             }
+            ("expected", Some(&[index, at])) => {
+                self.expected.insert(SnapshotName { index, time: time(at) });
+            }
             ("log", Some(&[first, last, at])) if first <= last => {
                 self.log.insert(LogName { first, last, time: time(at) }, bytes);
             }
@@ -258,6 +269,7 @@ impl ShardObjects {
         let mut named = Self::default();
         named.add(path, 0);
         self.files.remove(path);
+        self.expected.retain(|name| !named.expected.contains(name));
         self.gaps.retain(|gap| !named.gaps.contains(gap));
         if let Some(name) = named.snapshots.keys().next() {
             self.snapshots.remove(name);

@@ -154,17 +154,18 @@ fn needed_despite_losses(cluster: &StoredCluster, oldest: i64) -> Vec<SnapshotNa
     needed
 }
 
-/// Returns the paths of the objects that precede the snapshot `kept`. Snapshots are listed first, because a snapshot whose log
-/// was already deleted would look damaged.
+/// Returns the paths of the objects that precede the snapshot `kept`. In this order, an interrupted deletion leaves nothing that
+/// looks lost.
 fn unused(objects: &ShardObjects, kept: SnapshotName) -> Vec<String> {
+    let expected = objects.expected.range(..kept).map(SnapshotName::expected_path);
     let snapshots = objects.snapshots.keys().filter(|snapshot| **snapshot < kept).map(SnapshotName::path);
     let log = objects.log.keys().filter(|segment| segment.last < kept.index).map(|segment| segment.path());
     let gaps = objects.gaps.iter().filter(|gap| gap.last <= kept.index).map(|gap| gap.path());
-    snapshots.chain(log).chain(gaps).collect()
+    expected.chain(snapshots).chain(log).chain(gaps).collect()
 }
 
 /// Returns the files that belong to no snapshot. Those written after `oldest` stay, because their manifest may come back. Any file
-/// may belong to a damaged one. A manifest without a checksum hides its damage, so beside one, a file goes only if it was `named` before
+/// may belong to a damaged or missing one. A manifest without a checksum hides its damage, so beside one, a file goes only if it was `named` before
 /// this pruning.
 async fn unused_files(
     storage: &Storage,

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use anyhow::{anyhow, bail, ensure, Context};
 use bytes::Bytes;
-use chrono::DateTime;
 use everstep_storage::FileHash;
 use proto::everstep::backup::v1::{
     copy_snapshot_request, snapshot_part, CopySnapshotRequest, Files, SnapshotPart, SnapshotStart,
@@ -59,6 +58,8 @@ impl Copies {
 
     /// Copies a snapshot, unless the storage has one that includes every change.
     pub(super) async fn copy_snapshot(&self, shard: usize) -> anyhow::Result<()> {
+        // An earlier copy may have been interrupted just after its manifest.
+        self.expect_newest_manifest(shard).await?;
         let (at_least, newest) = {
             let known = self.known();
             let objects = &known.stored.shards[shard];
@@ -78,12 +79,24 @@ impl Copies {
         replicas.sort_by_key(|replica| !replica.checks_snapshots);
         for mut replica in replicas {
             match self.copy_from(&mut replica, at_least).await {
-                Ok(()) => return Ok(()),
+                Ok(()) => return self.expect_newest_manifest(shard).await,
                 Err(Failure::Node(error)) => failures.push(self.source.failed(&replica, &error)),
                 Err(Failure::Storage(error)) => return Err(error),
             }
         }
         Err(Replica::all_failed(&failures))
+    }
+
+    /// Records only the newest manifest, because a pruning may be removing any other. An unchecked one is left out, because it shows
+    /// that an old version is still in use, which would prune it without its record.
+    async fn expect_newest_manifest(&self, shard: usize) -> anyhow::Result<()> {
+        let unrecorded = {
+            let objects = &self.known().stored.shards[shard];
+            let newest = objects.complete_snapshots().next_back().filter(|(_, manifest)| manifest.is_checked);
+            newest.map(|(name, _)| name).filter(|name| !objects.expected.contains(name))
+        };
+        let Some(name) = unrecorded else { return Ok(()) };
+        self.write(shard, &name.expected_path(), Bytes::new()).await
     }
 
     async fn copy_from(&self, replica: &mut Replica, at_least: u64) -> Result<(), Failure> {
@@ -100,7 +113,8 @@ impl Copies {
         if self.known().stored.shards[shard].complete_snapshots().any(|(stored, _)| stored.index == name.index) {
             return Ok(());
         }
-        let mut stored = self.reusable_files(shard, &manifest).await.map_err(Failure::Storage)?;
+        let is_stored = |file: &&SnapshotFile| self.known().stored.shards[shard].has_file(file);
+        let mut stored = BTreeSet::from_iter(manifest.files.iter().filter(is_stored).map(file_path));
         let missing = Vec::from_iter(manifest.files.iter().filter(|file| stored.insert(file_path(file))));
         let names = missing.iter().map(|file| file.name.clone()).collect();
         send(copy_snapshot_request::Kind::Files(Files { names }))?;
@@ -112,27 +126,6 @@ impl Copies {
         self.storage.write(&path, encode_manifest(&manifest).into()).await.map_err(Failure::Storage)?;
         self.known().stored.shards[shard].snapshots.insert(name, Some(manifest));
         Ok(())
-    }
-
-    /// Returns the stored files of a new snapshot that the previous one names, or that were written since. Pruning could remove any other
-    /// file together with older snapshots while the new manifest is missing.
-    async fn reusable_files(&self, shard: usize, manifest: &SnapshotManifest) -> anyhow::Result<BTreeSet<String>> {
-        let (mut stored, mut others, since) = {
-            let objects = &self.known().stored.shards[shard];
-            let stored = BTreeSet::from_iter(manifest.files.iter().filter(|it| objects.has_file(it)).map(file_path));
-            let previous = objects.snapshots.iter().rev().find_map(|(name, it)| Some((name.time, it.as_ref()?)));
-            let Some((time, previous)) = previous else { return Ok(stored) };
-            let others = &stored - &previous.files.iter().map(file_path).collect();
-            (stored, others, DateTime::from_timestamp_nanos(time))
-        };
-        if !others.is_empty() {
-            let files = self.storage.list(&format!("{}/files", self.folder(shard))).await?;
-            for file in files.iter().filter(|file| file.modified >= since) {
-                others.remove(&format!("files/{}", file.name));
-            }
-        }
-        stored.retain(|path| !others.contains(path));
-        Ok(stored)
     }
 
     async fn copy_file(

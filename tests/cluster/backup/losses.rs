@@ -1,8 +1,8 @@
 //! Tests the backup commands on a storage that has lost or corrupted objects.
 
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, SystemTime};
 
 use everstep::node::Node;
 
@@ -59,6 +59,13 @@ fn newest_file(top: &Path) -> PathBuf {
     own.max_by_key(size).expect("the shard has changed")
 }
 
+/// Returns the first moment that can be restored, if `verify` passes.
+fn beginning(site: &Site) -> Option<String> {
+    let verified = site.backup(&["verify"]);
+    let ranges = verified.text.split_once("can be restored: ").map(|(_, ranges)| ranges);
+    ranges.filter(|_| verified.is_ok).and_then(|it| it.split(" to ").next()).map(String::from)
+}
+
 type Loss = (&'static str, fn(&Path));
 
 const LOSSES: [Loss; 12] = [
@@ -71,7 +78,7 @@ const LOSSES: [Loss; 12] = [
     }),
     ("a bit of the progress", |top| flip(&top.join("progress.json"))),
     ("a shard", |top| remove(&top.join("2"))),
-    ("the manifests", |top| remove(&top.join("2/snapshots"))),
+    ("the newest manifest", |top| remove(&last(&top.join("2/snapshots")))),
     ("the end of a manifest", |top| fs_err::write(last(&top.join("2/snapshots")), []).expect("written")),
     ("a file", |top| remove(&newest_file(top))),
     ("a bit of a file", |top| flip(&newest_file(top))),
@@ -102,41 +109,59 @@ async fn verify_fails_for_each_loss_until_the_next_backup_repairs_it() {
 #[tokio::test(flavor = "multi_thread")]
 async fn moments_are_reported_as_lost_until_their_files_are_put_back() {
     let site = copied().await;
-    let beginning = || {
-        let verified = site.backup(&["verify"]);
-        let ranges = verified.text.split_once("can be restored: ").map(|(_, ranges)| ranges);
-        ranges.filter(|_| verified.is_ok).and_then(|it| it.split(" to ").next()).map(String::from)
-    };
-    let (before, (_, copy)) = (beginning().expect("it is whole"), duplicate(&site, "copy"));
+    let (before, (_, copy)) = (beginning(&site).expect("it is whole"), duplicate(&site, "copy"));
     let folder = entries(&site.storage()).remove(0).join("2/files");
     remove(&folder);
     site.fill("later", 20).await;
     site.create();
     assert!(site.backup(&["prune", "--keep", "1h"]).is_ok);
-    assert_eq!(beginning(), None);
+    assert_eq!(beginning(&site), None);
     for file in entries(&copy.join("2/files")) {
         fs_err::copy(&file, folder.join(file.file_name().expect("it has one"))).expect("copied");
     }
-    assert_eq!(beginning(), Some(before));
+    assert_eq!(beginning(&site), Some(before));
     site.node.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_reuses_no_file_that_pruning_could_remove_while_its_manifest_is_missing() {
+async fn deleted_manifests_are_reported_until_they_are_put_back_or_given_up() {
     let site = copied().await;
-    let top = entries(&site.storage()).remove(0);
-    let (file, manifest) = (newest_file(&top), last(&top.join("2/snapshots")));
-    let modified = || fs_err::metadata(&file).and_then(|it| it.modified()).expect("it exists");
-    // The file is now like one of an interrupted copy, and then like one of an earlier snapshot from another replica.
-    let (written, long_ago) = (modified(), SystemTime::now() - Duration::from_secs(10 * 24 * 3600));
-    remove(&manifest);
-    site.create();
-    assert_eq!(modified(), written);
+    let (before, (_, copy)) = (beginning(&site).expect("it is whole"), duplicate(&site, "copy"));
+    let shard = entries(&site.storage()).remove(0).join("2");
+    let (manifests, records) = (entries(&shard.join("snapshots")), entries(&shard.join("expected")));
+    remove(&manifests[0]);
+    assert_eq!(beginning(&site), None);
 
-    remove(&last(&top.join("2/snapshots")));
-    fs_err::File::open(&file).expect("it exists").file().set_modified(long_ago).expect("it is ours");
+    remove(&shard.join("snapshots"));
+    let long_ago = std::time::SystemTime::UNIX_EPOCH;
+    let age = |file: &PathBuf| fs_err::File::open(file).and_then(|it| it.file().set_modified(long_ago)).expect("ours");
+    entries(&shard.join("files")).iter().for_each(age);
+    site.fill("later", 20).await;
     site.create();
-    assert!(modified() > written);
+    assert!(site.backup(&["prune", "--keep", "1h"]).is_ok);
+    assert_eq!(beginning(&site), None);
+    for (kept, manifest) in entries(&copy.join("2/snapshots")).iter().zip(&manifests) {
+        fs_err::copy(kept, manifest).expect("copied");
+    }
+    assert_eq!(beginning(&site).as_ref(), Some(&before));
+
+    remove(&manifests[0]);
+    remove(&records[0]);
+    assert!(beginning(&site) > Some(before));
+    site.node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_manifest_is_expected_after_an_interrupted_copy_and_until_it_is_pruned() {
+    let site = copied().await;
+    let shard = entries(&site.storage()).remove(0).join("2");
+    let names = |kind| Vec::from_iter(entries(&shard.join(kind)).iter().map(|it| it.file_name().map(OsString::from)));
+    remove(&last(&shard.join("expected")));
+    site.fill("later", 20).await;
+    site.create();
+    assert_eq!((names("expected").len(), names("expected")), (4, names("snapshots")));
+    assert!(site.backup(&["prune", "--keep", "1ms"]).is_ok);
+    assert_eq!((names("expected").len(), names("expected")), (1, names("snapshots")));
     site.node.shutdown().await;
 }
 
