@@ -7,13 +7,15 @@
 use proc_macro::TokenStream;
 use quote::quote;
 use syn::visit_mut::{self, VisitMut};
-use syn::{parse_macro_input, parse_quote, FnArg, ItemFn, Lifetime, Pat, Receiver, ReturnType, TypeReference};
+use syn::{
+    parse_macro_input, parse_quote, FnArg, ItemFn, Lifetime, Pat, Receiver, ReceiverKind, ReturnType, TypeReference,
+};
 
 /// Makes an `async fn` return a boxed future, which is `Send` unless the attribute is `#[boxed(?Send)]`. Put it on large
 /// functions that other packages call.
 #[proc_macro_attribute]
 pub fn boxed(options: TokenStream, function: TokenStream) -> TokenStream {
-    let ItemFn { attrs, vis, mut sig, block } = parse_macro_input!(function);
+    let ItemFn { attrs, vis, mut sig, block, .. } = parse_macro_input!(function);
     let send = options.is_empty().then(|| quote!(+ Send));
     let output = match &sig.output {
         ReturnType::Default => quote!(()),
@@ -40,7 +42,7 @@ struct NameLifetimes;
 
 impl VisitMut for NameLifetimes {
     fn visit_receiver_mut(&mut self, receiver: &mut Receiver) {
-        if let Some((_, lifetime)) = &mut receiver.reference {
+        if let ReceiverKind::Reference(_, lifetime, _) = &mut receiver.kind {
             lifetime.get_or_insert_with(|| parse_quote!('boxed));
         }
         visit_mut::visit_receiver_mut(self, receiver);

@@ -10,7 +10,7 @@ use std::borrow::Cow;
 
 use base64::prelude::{Engine, BASE64_URL_SAFE_NO_PAD};
 use bytes::Bytes;
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit, Mac};
 use proto::Message;
 use sha2::Sha256;
 use statemachine::{op, tables, Reject};

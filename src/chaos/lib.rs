@@ -33,7 +33,7 @@ use everstep_base::output::Output;
 pub use journal::Journal;
 pub use load::{Load, Record};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use report::{End, InjectedFault, Report, Verdict};
 use schedule::{Faults, Schedule, FAULT_INTERVAL_MIN};
 use tokio_util::sync::CancellationToken;

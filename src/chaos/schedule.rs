@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::ValueEnum;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// Shortest time between two faults. The cluster must also have recovered before the next one.
 pub const FAULT_INTERVAL_MIN: Duration = Duration::from_secs(4);

@@ -79,7 +79,7 @@ pub fn entry_from_peer(entry: peer::Entry) -> Result<RaftEntry, StoreError> {
     Ok(RaftEntry { log_id, payload: payload_from_bytes(kind, entry.payload)? })
 }
 
-type Payload = EntryPayload<Command, u64, EmptyNode>;
+type Payload = EntryPayload<Command, RaftMembership>;
 
 fn payload_to_bytes(payload: &Payload) -> (u8, Bytes) {
     match payload {

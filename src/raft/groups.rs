@@ -257,15 +257,15 @@ impl Groups {
         failed_entries: &Arc<FailedEntries>,
     ) -> Result<(RaftHandle, watch::Receiver<Option<LogId>>), OpenError> {
         // Otherwise `heartbeats` starts the election timer, once the replica may lead.
-        let enable_tick = self.log.shard(context.shard)?.tombstone().is_none();
+        let enable_elect = self.log.shard(context.shard)?.tombstone().is_none();
         let open = async |raft_log: Log| {
             let (applier, applied) = Applier::start(context.clone())?;
             let raft = RaftHandle::new(
                 self.identity.node,
-                Arc::new(openraft::Config { enable_tick, ..openraft_config(&self.config)? }),
+                Arc::new(openraft::Config { enable_elect, ..openraft_config(&self.config)? }),
                 network.clone(),
-                raft_log,
-                Machine::new(context.store.clone(), applier, captures.clone(), failed_entries.clone()),
+                raft_log.clone(),
+                Machine::new(raft_log, context.store.clone(), applier, captures.clone(), failed_entries.clone()),
             );
             Ok::<_, OpenError>((raft.await.map_err(|fatal| OpenError::Raft(fatal.to_string()))?, applied))
         };
@@ -452,9 +452,11 @@ fn openraft_config(config: &RaftConfig) -> Result<openraft::Config, OpenError> {
         max_in_snapshot_log_to_keep: u64::MAX,
         // Skips a heartbeat if replication has reached the follower this recently.
         heartbeat_min_interval: Some(heartbeat / 6),
+        // Our `heartbeats` module sends those of all groups together.
+        enable_tick: false,
         enable_pre_vote: Some(true),
         enable_leader_restore: Some(false),
-        backoff: "50ms 100ms 200ms ...400ms".to_owned(),
+        backoff: Some("50ms 100ms 200ms ...400ms".to_owned()),
         ..openraft::Config::default()
     }
     .validate()

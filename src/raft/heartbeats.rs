@@ -1,19 +1,17 @@
-//! Sends a leader's heartbeats, and runs openraft's timer only while an election may be needed.
+//! Sends a leader's heartbeats, and allows elections only while the replica may lead.
 //!
-//! openraft's timer wakes each group five times per heartbeat, even on an idle node
-//! (docs/internals/adr/0002-idle-cost.md).
+//! openraft's own timers would wake an idle node once for each group (docs/internals/adr/0002-idle-cost.md).
 //!
 //! This file also implements Raft's CheckQuorum. A leader that gets no responses from a quorum may still be heard by
 //! its followers, and its heartbeats would keep them from electing a working leader. So it steps down by pausing its
 //! heartbeats. openraft has such a check too, but acts as soon as the lease ends, so that a single late response would
 //! cause an election.
 
-use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::sync::Weak;
 use std::time::Duration;
 
-use tokio::time::{interval_at, timeout, Instant, MissedTickBehavior};
+use tokio::time::{interval_at, Instant, MissedTickBehavior};
 
 use super::network::Factory;
 use super::transfer::call_election;
@@ -33,12 +31,12 @@ pub(super) async fn run(group: Weak<Group>, network: Factory, start: Instant, in
     loop {
         rounds.tick().await;
         let Some(group) = group.upgrade() else { return };
-        // An election is due only after `election_max + election_min` of silence, so it is early enough to enable
-        // openraft's timer in the round after `election_min` has passed.
-        let follows = group.leader().is_some() && group.silence() < group.config.election_min;
-        let leads = group.is_leader();
-        let ticks = !leads && !follows && group.may_lead();
-        group.raft.runtime_config().tick(ticks);
+        let (leads, is_unfit) = (group.is_leader(), !group.may_lead());
+        let switches = group.raft.runtime_config();
+        // Setting the switch wakes the group.
+        if switches.is_elect_enabled() == is_unfit {
+            switches.elect(!is_unfit);
+        }
         unanswered = if leads && !status::has_quorum(&group, group.config.election_max) { unanswered + 1 } else { 0 };
         if group.wants_pause.swap(false, Ordering::Relaxed) {
             paused_until = Some(Instant::now() + group.config.election_max * PAUSE);
@@ -49,7 +47,6 @@ pub(super) async fn run(group: Weak<Group>, network: Factory, start: Instant, in
         if steps_down && !group.is_stepping_down.load(Ordering::Relaxed) {
             tracing::debug!(shard = group.shard, "stepping down: no quorum answers this leader in time");
         }
-        let is_unfit = !group.may_lead();
         let steps_down = steps_down || is_unfit;
         if !group.is_stepping_down.swap(steps_down, Ordering::Relaxed) && leads && is_unfit {
             // Otherwise the followers would wait for the end of the lease and for an election timeout.
@@ -59,17 +56,6 @@ pub(super) async fn run(group: Weak<Group>, network: Factory, start: Instant, in
         }
         if leads && !steps_down && group.raft.trigger().heartbeat().await.is_err() {
             return;
-        }
-        if ticks {
-            let raft = group.raft.clone();
-            drop(group);
-            // Ticks queue up while openraft waits for the disk to store a vote. It then reports the vote to itself
-            // through the same queue, and would wait forever if that were full.
-            let mut response = pin!(raft.with_raft_state(|_| ()));
-            if timeout(interval, &mut response).await.is_err() {
-                raft.runtime_config().tick(false);
-                response.await.ok();
-            }
         }
     }
 }

@@ -9,9 +9,10 @@ use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures::{stream, Stream};
 use openraft::storage::{IOFlushed, RaftLogStorage};
-use openraft::{LogState, OptionalSend, RaftLogReader};
+use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader};
 use tokio::sync::{oneshot, watch};
 
 use super::codec;
@@ -21,6 +22,8 @@ use crate::storage::{blocking, Done, LogEntry, ShardLog, StoreError};
 
 /// Maximum bytes of entries that are read at once for applying.
 const APPLY_PAGE_BYTES: usize = 4 << 20;
+/// Maximum size of a proposal that waits in memory for its turn to be applied.
+const WAITING_BYTES_MAX: usize = 16 << 10;
 
 #[derive(Clone)]
 pub struct Log {
@@ -51,13 +54,14 @@ impl Log {
         self.appended.subscribe()
     }
 
-    pub fn last_index(&self) -> Option<u64> {
-        self.log.bounds().1.map(|last| last.index)
-    }
-
-    /// Returns the id of an entry, if the log has it.
-    pub async fn id_at(&self, index: u64) -> io::Result<Option<RaftLogId>> {
-        Ok(self.read(index, index.saturating_add(1), 1).await?.first().map(|entry| entry.log_id))
+    /// Puts back the proposal that `entries_stream` has left out of a committed entry, if any.
+    pub async fn complete(&self, entry: &mut RaftEntry) -> io::Result<()> {
+        if matches!(&entry.payload, EntryPayload::Normal(command) if command.proposal.is_empty()) {
+            let id = entry.log_id;
+            let found = self.read(id.index, id.index + 1, 1).await?.pop().filter(|found| found.log_id == id);
+            *entry = found.ok_or_else(|| io::Error::other(format!("the log lacks the committed entry {id}")))?;
+        }
+        Ok(())
     }
 
     /// Reads entries without blocking the runtime: the newest are in memory, older ones are read on a blocking thread.
@@ -78,6 +82,15 @@ fn decode(entries: Vec<LogEntry>) -> io::Result<Vec<RaftEntry>> {
     Ok(entries.into_iter().map(codec::entry_from_store).collect::<Result<_, StoreError>>()?)
 }
 
+fn without_large_proposal(mut entry: RaftEntry) -> RaftEntry {
+    if let EntryPayload::Normal(command) = &mut entry.payload {
+        if command.proposal.len() > WAITING_BYTES_MAX {
+            command.proposal = Bytes::new();
+        }
+    }
+    entry
+}
+
 fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
     let from = match range.start_bound() {
         Bound::Included(from) => *from,
@@ -93,7 +106,8 @@ fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
 }
 
 impl RaftLogReader<TypeConfig> for Log {
-    /// Reads page by page, so that a long log to apply is never in memory as a whole.
+    /// Reads entries to apply, page by page. openraft keeps a thousand or more of them in memory, whatever their size, so large
+    /// proposals are left out until [`Log::complete`].
     async fn entries_stream<R>(&mut self, range: R) -> impl Stream<Item = io::Result<RaftEntry>> + OptionalSend
     where
         R: RangeBounds<u64> + Clone + Debug + OptionalSend,
@@ -107,7 +121,7 @@ impl RaftLogReader<TypeConfig> for Log {
             match log.read(from, to, APPLY_PAGE_BYTES).await {
                 Ok(page) => {
                     let next = page.last().map(|entry| entry.log_id.index + 1)?;
-                    Some((page.into_iter().map(Ok).collect::<Vec<_>>(), Some((log, next))))
+                    Some((page.into_iter().map(without_large_proposal).map(Ok).collect::<Vec<_>>(), Some((log, next))))
                 }
                 Err(error) => Some((vec![Err(error)], None)),
             }

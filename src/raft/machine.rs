@@ -13,6 +13,7 @@ use super::applier::{Applier, Batch, Failure, Rest};
 use super::captures::Captures;
 use super::codec;
 use super::failed_entry::FailedEntries;
+use super::log::Log;
 use super::types::{RaftLogId, RaftStoredMembership, TypeConfig};
 use crate::storage::{blocking, fatal, Checkpoint, StateStore, StoreError};
 
@@ -20,6 +21,7 @@ type Meta = openraft::alias::SnapshotMetaOf<TypeConfig>;
 type Snapshot = openraft::alias::SnapshotOf<TypeConfig, Arc<Checkpoint>>;
 
 pub struct Machine {
+    log: Log,
     store: Arc<StateStore>,
     applier: Applier,
     captures: Arc<Captures>,
@@ -27,8 +29,20 @@ pub struct Machine {
 }
 
 impl Machine {
-    pub fn new(store: Arc<StateStore>, applier: Applier, captures: Arc<Captures>, failed: Arc<FailedEntries>) -> Self {
-        Self { store, applier, captures, failed }
+    pub fn new(
+        log: Log,
+        store: Arc<StateStore>,
+        applier: Applier,
+        captures: Arc<Captures>,
+        failed: Arc<FailedEntries>,
+    ) -> Self {
+        Self { log, store, applier, captures, failed }
+    }
+
+    async fn complete(&self, entry: io::Result<EntryResponder<TypeConfig>>) -> io::Result<EntryResponder<TypeConfig>> {
+        let mut entry = entry?;
+        self.log.complete(&mut entry.0).await?;
+        Ok(entry)
     }
 
     /// Applies all entries of a batch. At an entry that fails, waits until the replicas have agreed on its outcome.
@@ -66,10 +80,10 @@ impl RaftStateMachine<TypeConfig> for Machine {
         let mut entries = entries.fuse();
         while let Some(first) = entries.next().await {
             let mut batch = Batch::default();
-            let mut last = batch.push(first?);
+            let mut last = batch.push(self.complete(first).await?);
             while !batch.is_full() && !self.captures.is_wanted(last) {
                 match entries.next().now_or_never() {
-                    Some(Some(entry)) => last = batch.push(entry?),
+                    Some(Some(entry)) => last = batch.push(self.complete(entry).await?),
                     Some(None) | None => break,
                 }
             }

@@ -3,7 +3,6 @@
 use std::sync::atomic::AtomicBool;
 use std::sync::Arc;
 
-use openraft::impls::EmptyNode;
 use openraft::EntryPayload;
 use proto::everstep::peer::v1 as peer;
 use proto::Message;
@@ -16,7 +15,7 @@ use super::log_repair::restart_after;
 use super::recent_rows::RecentRows;
 use super::recover::only_voter;
 use super::shard_time::ShardTime;
-use super::types::{Command, RaftEntry};
+use super::types::{Command, RaftEntry, RaftMembership};
 use super::{codec, Binary, EffectSink, ReadView, Replica, StoppedNode};
 use crate::storage::{Checkpoint, LogId, ShardLog, SnapshotReceiver, StateStore, StoreError};
 
@@ -142,7 +141,7 @@ impl Rebuild {
         self.apply_own(EntryPayload::Normal(command))
     }
 
-    fn apply_own(&mut self, payload: EntryPayload<Command, u64, EmptyNode>) -> Result<(), StoreError> {
+    fn apply_own(&mut self, payload: EntryPayload<Command, RaftMembership>) -> Result<(), StoreError> {
         let applied = self.store().progress().applied.unwrap_or(LogId { term: 0, leader: 0, index: 0 });
         let id = LogId { term: applied.term + 1, leader: self.node, index: applied.index + 1 };
         let entry = RaftEntry { log_id: codec::log_id_from_store(id), payload };

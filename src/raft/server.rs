@@ -4,8 +4,7 @@ use std::sync::{Arc, Weak};
 
 use futures::StreamExt;
 use openraft::raft::{
-    AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderError, TransferLeaderRequest,
-    VoteRequest,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderError, TransferLeaderRequest, VoteRequest,
 };
 use proto::everstep::peer::v1::raft_server::Raft;
 use proto::everstep::peer::v1::{self as peer, control_reply, control_request, snapshot_chunk};
@@ -258,14 +257,15 @@ fn request_from_peer(request: peer::AppendRequest) -> Result<AppendEntriesReques
     })
 }
 
-fn result_to_peer(result: StreamAppendResult<TypeConfig>, disk: DiskState) -> peer::AppendReply {
-    use peer::append_reply::{Flushed, Result as Kind};
-    let kind = match result {
-        Ok(last) => Kind::Flushed(Flushed { last: last.as_ref().map(codec::log_id_to_peer) }),
-        Err(StreamAppendError::Conflict(id)) => Kind::Conflict(codec::log_id_to_peer(&id)),
-        Err(StreamAppendError::HigherVote(vote)) => Kind::HigherVote(codec::vote_to_peer(&vote)),
+fn result_to_peer(result: AppendResult<TypeConfig>, disk: DiskState) -> peer::AppendReply {
+    use peer::append_reply::{ConflictHint, Flushed, Result as Kind};
+    let (kind, hint) = match result {
+        Ok(last) => (Kind::Flushed(Flushed { last: last.as_ref().map(codec::log_id_to_peer) }), None),
+        Err(AppendError::Conflict { log_id, hint }) => (Kind::Conflict(codec::log_id_to_peer(&log_id)), hint),
+        Err(AppendError::HigherVote(vote)) => (Kind::HigherVote(codec::vote_to_peer(&vote)), None),
     };
-    peer::AppendReply { result: Some(kind), disk: disk.number(), commit_can_wait: false }
+    let hint = hint.map(|hint| ConflictHint { entries: hint.log_ids.iter().map(codec::log_id_to_peer).collect() });
+    peer::AppendReply { result: Some(kind), disk: disk.number(), commit_can_wait: false, hint }
 }
 
 /// Handles one control message. An error is returned as text for the calling node's log.
@@ -280,17 +280,17 @@ async fn answer(groups: &Groups, request: peer::ControlRequest) -> Result<contro
         Some(control_request::Kind::Vote(request) | control_request::Kind::PreVote(request))
             if is_before_tombstone(
                 &group.log,
-                vote_from_peer(&request).last_log_id.as_ref().map(codec::log_id_to_store),
+                vote_from_peer(&group, &request).last_log_id.as_ref().map(codec::log_id_to_store),
             ) =>
         {
             Err("the candidate lacks entries that this node once had".to_owned())
         }
         Some(control_request::Kind::Vote(request)) => {
-            let response = raft.vote(vote_from_peer(&request)).await.map_err(|error| error.to_string())?;
+            let response = raft.vote(vote_from_peer(&group, &request)).await.map_err(|error| error.to_string())?;
             Ok(control_reply::Kind::Vote(vote_to_peer(&response)))
         }
         Some(control_request::Kind::PreVote(request)) => {
-            let response = raft.pre_vote(vote_from_peer(&request)).await.map_err(|error| error.to_string())?;
+            let response = raft.pre_vote(vote_from_peer(&group, &request)).await.map_err(|error| error.to_string())?;
             Ok(control_reply::Kind::Vote(vote_to_peer(&response)))
         }
         // A request without a last entry only calls an election, and its sender has not checked this replica.
@@ -314,20 +314,19 @@ async fn answer(groups: &Groups, request: peer::ControlRequest) -> Result<contro
     }
 }
 
-/// Handles an append without entries. openraft answers it only after the pending syncs, so a leader would lose its quorum
+/// Handles an append without entries. openraft answers nothing while it waits for room in the log's queue, so a leader would lose its quorum
 /// to disks that are merely slow. But a heartbeat only has to confirm the leader, which needs no disk.
 async fn heartbeat(
     groups: &Groups,
     group: &Group,
     request: peer::AppendRequest,
-) -> Result<StreamAppendResult<TypeConfig>, String> {
+) -> Result<AppendResult<TypeConfig>, String> {
     let mut request = request_from_peer(request).map_err(|error| error.to_string())?;
     group.record_contact(&request.vote);
     groups.check_append(group, &request);
     group.deferred_commit.defer(&mut request, 0);
     let (vote, previous) = (codec::vote_to_store(&request.vote), request.prev_log_id);
-    let last = request.entries.last().map(|entry| entry.log_id).or(previous);
-    // Without a commit index, the leader asks whether this node has an entry on disk (`common_entry`).
+    // Without a commit index, a leader of version 0.3.0 asks whether this node has an entry on disk.
     let only_confirms = request.entries.is_empty() && request.leader_commit.is_some();
     let mut response = std::pin::pin!(group.raft().append_entries(request));
     let response = match tokio::time::timeout(group.config.heartbeat / 4, &mut response).await {
@@ -335,7 +334,7 @@ async fn heartbeat(
         Err(_) if only_confirms && group.log.vote() == Some(vote) => return Ok(Ok(previous)),
         Err(_) => response.await,
     };
-    Ok(response.map_err(|error| error.to_string())?.into_stream_result(previous, last))
+    response.map_err(|error| error.to_string())
 }
 
 /// Checks a leader's claim that this node has lost an entry that it had acknowledged. Returns the reason to stop for good if the claim is
@@ -355,10 +354,12 @@ fn find_loss(group: &Group, claim: &peer::LogLost) -> Result<Option<String>, Sto
     )))
 }
 
-fn vote_from_peer(request: &peer::VoteRequest) -> VoteRequest<TypeConfig> {
+/// Decodes a request for a vote. One that follows a transfer overrides the lease of whichever leader this node follows, because no
+/// read relies on a lease.
+fn vote_from_peer(group: &Group, request: &peer::VoteRequest) -> VoteRequest<TypeConfig> {
     let last = request.last.as_ref().map(codec::log_id_from_peer);
     let mut vote = VoteRequest::new(codec::vote_from_peer(request.vote.as_ref()), last);
-    vote.leadership_transfer = request.transfer;
+    vote.leadership_transfer_from = group.log.vote().filter(|_| request.transfer).map(codec::vote_from_store);
     vote
 }
 

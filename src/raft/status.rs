@@ -103,7 +103,7 @@ pub(super) fn of(group: &Group) -> GroupStatus {
         snapshot: metrics.snapshot.as_ref().map(|id| id.index),
         purged: metrics.purged.as_ref().map(|id| id.index),
         voters: membership.voter_ids().collect(),
-        learners: membership.learner_ids().collect(),
+        learners: membership.non_write_voter_ids().collect(),
         joint: membership.get_joint_config().len() > 1,
         followers: followers.map(follower).collect(),
         stopped: stopped(group, metrics.running_state.as_ref().err().map(ToString::to_string)),

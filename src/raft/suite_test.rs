@@ -47,7 +47,11 @@ impl StoreBuilder<TypeConfig, Log, Machine, Guard> for Builder {
         let log = logs.shard(1).expect("a log");
         let failed = Arc::new(FailedEntries::new(log.clone(), Arc::default(), None));
         let log = Log::new(log, 1 << 20);
-        Ok((Guard { _log: logs, _directory: directory }, log, Machine::new(store, applier, Arc::default(), failed)))
+        Ok((
+            Guard { _log: logs, _directory: directory },
+            log.clone(),
+            Machine::new(log, store, applier, Arc::default(), failed),
+        ))
     }
 }
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use openraft::errors::ClientWriteError;
 use openraft::impls::{leader_id_adv, BoxedErrorSource, EmptyNode, InlineBatch, ProgressResponder};
 use openraft::raft::ClientWriteResponse;
-use openraft::{alias, EntryPayload, OptionalSend, RaftTypeConfig};
+use openraft::{alias, ChangeMembers, EntryPayload, OptionalSend, RaftTypeConfig};
 use statemachine::{op, Format, Rule};
 
 /// An encoded `op::Proposal`.
@@ -44,7 +44,9 @@ impl RaftTypeConfig for TypeConfig {
     type Term = u64;
     type LeaderId = LeaderId;
     type Vote = openraft::impls::Vote<Self::LeaderId>;
-    type Payload = EntryPayload<Command, u64, EmptyNode>;
+    type Membership = RaftMembership;
+    type MembershipEdit = ChangeMembers<u64, EmptyNode>;
+    type Payload = EntryPayload<Command, RaftMembership>;
     type Entry = openraft::impls::Entry<Self::LeaderId, Self::Payload>;
     type AsyncRuntime = openraft_rt_tokio::TokioRuntime;
     type Responder<T>

@@ -22,7 +22,7 @@ impl DeletedBytes {
             .filter(|key| key.get(2).is_some_and(|table| large.contains(table)) && rand::random_ratio(1, SAMPLE));
         let bytes: usize = sample.filter_map(|key| Some(db.get_pinned(key).ok()??.len())).sum();
         let change = |before: u64| Some((before + bytes as u64 * u64::from(SAMPLE)).saturating_sub(written as u64));
-        self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, change).ok();
+        self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, change).ok();
     }
 
     pub(super) fn get(&self) -> u64 {

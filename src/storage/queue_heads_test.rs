@@ -1,7 +1,7 @@
 //! Tests that scans of queues skip deleted rows, and never anything else.
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use statemachine::slot::SHARD_WIDE;
 use statemachine::tables::{KeyWriter, Table};
 use statemachine::{Kv, MemoryKv};

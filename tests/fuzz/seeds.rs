@@ -3,7 +3,7 @@
 use percent_encoding::{percent_decode_str, percent_encode, AsciiSet, CONTROLS};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::input::SEPARATOR;
 use crate::targets::Target;

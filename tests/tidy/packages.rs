@@ -9,7 +9,7 @@ use crate::{assert_none, root};
 const OWNED: &[(&str, &str)] = &[("openraft", "raft"), ("rocksdb", "storage"), ("librocksdb-sys", "storage")];
 
 /// Packages whose tests need no `workspace-hack`: they have no tests, or depend on next to nothing.
-const WITHOUT_HACK: &[&str] = &["base2histogram", "bindgen", "boxed", "testkit", "tidy", "workspace-hack"];
+const WITHOUT_HACK: &[&str] = &["bindgen", "boxed", "testkit", "tidy", "workspace-hack"];
 
 fn read(path: &str) -> String {
     fs_err::read_to_string(root().join(path)).expect("our own files can be read")

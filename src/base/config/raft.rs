@@ -56,8 +56,8 @@ impl RaftConfig {
     }
 
     fn check_timers(&self) -> Result<(), String> {
-        // openraft refuses a shorter election timeout: it must exceed the heartbeat interval plus a timer tick and
-        // `heartbeat_min_interval` (see `src/raft/groups.rs`).
+        // The election timeout must exceed the longest time between two heartbeats, which is 7/6 of their interval
+        // (`heartbeat_min_interval` in `src/raft/groups.rs`), with a margin for late timers.
         if self.election_min * 5 < self.heartbeat * 7 {
             return Err("raft.election_min: must be at least 1.4 times raft.heartbeat".into());
         }

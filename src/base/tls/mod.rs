@@ -34,6 +34,10 @@ pub use server::{Clients, ServerTls};
 pub use stream::Stream;
 use tokio_rustls::rustls::crypto::{ring, CryptoProvider};
 
+#[expect(
+    deprecated,
+    reason = "ring has no post-quantum key exchange, but the alternative adds a large C library to every build"
+)]
 pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }

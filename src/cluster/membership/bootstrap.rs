@@ -22,7 +22,7 @@ use everstep_storage::identity::Note;
 use everstep_storage::StoreError;
 use futures::future::try_join_all;
 use proto::temporal::api::workflowservice::v1::RegisterNamespaceRequest;
-use rand::RngCore;
+use rand::Rng;
 use statemachine::split::layout;
 use statemachine::{op, state, tables, Format, Rule};
 use tokio::time::{sleep, timeout, timeout_at, Instant};

@@ -13,7 +13,7 @@ use opentelemetry::KeyValue;
 use proto::everstep::peer::v1::{ProposeRequest, RunRef, TaskHints};
 use proto::temporal::api::query::v1::WorkflowQuery;
 use proto::Message;
-use rand::RngCore;
+use rand::Rng;
 use statemachine::limits::Limits;
 use statemachine::op_metadata::{self, Purpose};
 use statemachine::{op, Format, Rule};

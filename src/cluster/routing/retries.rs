@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use everstep_raft::Leadership;
-use rand::Rng;
+use rand::RngExt;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout_at, Instant};
 

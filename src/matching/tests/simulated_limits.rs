@@ -9,7 +9,7 @@ use futures::future::join_all;
 use proto::temporal::api::nexus::v1::Request;
 use proto::temporal::api::taskqueue::v1::{RateLimit, RateLimitConfig, TaskQueueConfig};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use statemachine::deployment::version;
 use statemachine::{QueueKey, TaskType};
 use tokio::time::{sleep, Instant};

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use statemachine::{op, QueueKey};
 use tokio::time::{sleep, timeout};
 

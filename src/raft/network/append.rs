@@ -3,11 +3,6 @@
 //!
 //! A new commit index normally travels with the next entries. It gets a request of its own only when the follower has
 //! responded to everything, and either awaits an entry or gets no entries for `COMMIT_DELAY`.
-//!
-//! Pipelining endangers linearizable reads. openraft matches a response to a request by the log id that it names, and a
-//! request without entries names the same id as the request before it. A late response to the earlier request could
-//! thus confirm a read that began after that request was sent, even on a deposed leader. `Session::next` drops such
-//! ambiguous responses.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -15,7 +10,7 @@ use std::time::Duration;
 
 use futures::{Future, Stream, StreamExt};
 use openraft::errors::{NetworkError, RPCError, Unreachable};
-use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, ConflictHint};
 use proto::everstep::peer::v1 as peer;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
@@ -33,7 +28,7 @@ const QUEUE_MAX: usize = 2;
 /// How long a new commit index waits for entries to travel with, if the follower awaits none.
 const COMMIT_DELAY: Duration = Duration::from_millis(20);
 
-pub type Item = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+pub type Item = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 type Pump = Pin<Box<dyn Future<Output = Result<(), RPCError<TypeConfig>>> + Send>>;
 
 /// The log that a stream sends.
@@ -55,8 +50,7 @@ pub struct FirstRequest {
 }
 
 impl Source {
-    /// Waits until there is something to send. After a failure, openraft backs off by delaying its first request, and a
-    /// peer that is down must not be contacted before then.
+    /// Waits until there is something to send.
     pub async fn first_request(
         &self,
         input: &mut (impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin),
@@ -102,10 +96,11 @@ pub fn result_from_peer(reply: peer::AppendReply) -> Item {
             Ok(Ok(flushed.last.as_ref().map(codec::log_id_from_peer)))
         }
         Some(peer::append_reply::Result::Conflict(id)) => {
-            Ok(Err(StreamAppendError::Conflict(codec::log_id_from_peer(&id))))
+            let hint = reply.hint.map(|hint| hint.entries.iter().map(codec::log_id_from_peer).collect());
+            Ok(Err(AppendError::Conflict { log_id: codec::log_id_from_peer(&id), hint: hint.map(ConflictHint::new) }))
         }
         Some(peer::append_reply::Result::HigherVote(vote)) => {
-            Ok(Err(StreamAppendError::HigherVote(codec::vote_from_peer(Some(&vote)))))
+            Ok(Err(AppendError::HigherVote(codec::vote_from_peer(Some(&vote)))))
         }
         None => Err(RPCError::Network(NetworkError::from_string("empty answer"))),
     }
@@ -159,7 +154,7 @@ where
         send_first()?;
     }
     let (unanswered, mut answers) = watch::channel(Unanswered::default());
-    unanswered.send_modify(|unanswered| unanswered.add(Sent::of(&first)));
+    unanswered.send_modify(|unanswered| unanswered.add(Sent::Request));
     let mut last_sent = last_index(&first);
     let sent = unanswered.clone();
     let cut_off = connection.clone();
@@ -174,7 +169,7 @@ where
             let read = source.recipients.before_read();
             let Some(request) = input.next().await else { break };
             last_sent = last_index(&request);
-            sent.send_modify(|unanswered| unanswered.add(Sent::of(&request)));
+            sent.send_modify(|unanswered| unanswered.add(Sent::Request));
             if cut_off.is_cut() {
                 // Simulates a network partition: the request is lost, and no response arrives.
                 std::future::pending::<()>().await;
@@ -211,22 +206,18 @@ async fn commit_is_due(answers: &mut watch::Receiver<Unanswered>) {
 
 /// Returns the index at which the follower's log ends after this request.
 fn last_index(request: &AppendEntriesRequest<TypeConfig>) -> Option<u64> {
-    request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id).map(|id| id.index)
+    request.last_log_id().map(|id| id.index)
 }
 
 impl Session {
-    /// Returns the follower's next response, but drops an acknowledgement if the following request has no entries. Both
-    /// responses name the same log id, so openraft would match the first to the later request, and wrongly confirm
-    /// reads that began after the first request was sent.
+    /// Returns the follower's next response. The first one that is no acknowledgement ends the stream.
     async fn next(&mut self) -> Option<Item> {
-        while !self.failed {
-            let item = self.answer().await?;
-            self.failed = !matches!(item, Ok(Ok(_)));
-            if self.failed || self.unanswered.borrow().oldest() != Some(Sent::CommitIndex) {
-                return Some(item);
-            }
+        if self.failed {
+            return None;
         }
-        None
+        let item = self.answer().await?;
+        self.failed = !matches!(item, Ok(Ok(_)));
+        Some(item)
     }
 
     fn silence(&self) -> Duration {
@@ -292,7 +283,7 @@ mod tests {
     async fn a_commit_index_waits_only_if_the_follower_allows_it() {
         for (commit_can_wait, delay) in [(false, Duration::ZERO), (true, COMMIT_DELAY)] {
             let mut unanswered = Unanswered::default();
-            unanswered.add(Sent::Entries);
+            unanswered.add(Sent::Request);
             unanswered.remove_oldest(commit_can_wait);
             let began = tokio::time::Instant::now();
             commit_is_due(&mut watch::channel(unanswered).1).await;

@@ -177,10 +177,9 @@ async fn without_new_entries_the_next_request_waits_for_the_answer() {
     assert_eq!(first_result(1).await, (1, Some(1)));
 }
 
-/// The log has a new entry, but openraft's replication does not know it yet, and sends the commit index alone.
 #[tokio::test]
-async fn an_acknowledgement_is_left_out_if_a_request_without_entries_follows() {
-    assert_eq!(first_result(2).await, (2, Some(2)));
+async fn with_new_entries_the_next_request_does_not_wait() {
+    assert_eq!(first_result(2).await, (2, Some(1)));
 }
 
 #[tokio::test]

@@ -4,15 +4,14 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::try_join_all;
 use futures::{Stream, StreamExt};
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::impls::EmptyNode;
 use openraft::network::RPCOption;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, StreamAppendResult,
-    TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderError, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use proto::everstep::peer::v1::{self as peer, control_reply, control_request};
@@ -22,14 +21,13 @@ use super::super::codec;
 use super::super::log::Log;
 use super::super::types::{RaftLogId, RaftVote, TypeConfig};
 use super::append::{self, request_to_peer, result_from_peer};
-use super::common_entry::{self, CommonEntry, QUESTIONS_PER_ROUND};
 use super::control::Failure;
 use super::lost_entries::{self, check_acknowledged};
 use super::{snapshot, Peer, Peers, Recipients};
 use crate::storage::{Checkpoint, LogStore};
 
 type C = TypeConfig;
-type Results<'s> = BoxStream<'s, Result<StreamAppendResult<C>, RPCError<C>>>;
+type Results<'s> = BoxStream<'s, Result<AppendResult<C>, RPCError<C>>>;
 
 /// Creates the clients of one shard.
 #[derive(Clone)]
@@ -44,7 +42,6 @@ pub struct Factory {
 
 impl Factory {
     fn client(&self, target: u64, is_heartbeat: bool) -> Client {
-        let first_end = self.log.last_index().unwrap_or_default();
         Client {
             shard: self.shard,
             node: self.peers.identity.node,
@@ -52,7 +49,6 @@ impl Factory {
             answer_timeout: self.peers.answer_timeout,
             peer: self.peers.peer(target),
             logs: self.logs.clone(),
-            log: self.log.clone(),
             source: append::Source {
                 shard: self.shard,
                 appended: self.log.appended(),
@@ -60,9 +56,6 @@ impl Factory {
             },
             is_heartbeat,
             acknowledged: None,
-            first_end,
-            common: CommonEntry::Unknown,
-            has_answered_probe: false,
             responded_at: None,
         }
     }
@@ -87,17 +80,11 @@ pub struct Client {
     answer_timeout: Duration,
     peer: Arc<Peer>,
     logs: Arc<LogStore>,
-    log: Log,
     source: append::Source,
     /// Heartbeats are appends without entries; they use the control connection.
     is_heartbeat: bool,
     /// The last entry that the target has acknowledged. openraft creates a new client for each term in which this node leads.
     acknowledged: Option<RaftLogId>,
-    /// The index at which this node's log ended when it began to lead the target.
-    first_end: u64,
-    common: CommonEntry,
-    /// True if the latest stream began with entries and got a response.
-    has_answered_probe: bool,
     /// When the target responded to the latest request, if it did.
     responded_at: Option<Instant>,
 }
@@ -124,7 +111,7 @@ impl Client {
         &self,
         request: AppendEntriesRequest<C>,
         option: &RPCOption,
-    ) -> Result<StreamAppendResult<C>, RPCError<C>> {
+    ) -> Result<AppendResult<C>, RPCError<C>> {
         let kind = control_request::Kind::Heartbeat(request_to_peer(self.shard, &request));
         match self.control(RPCTypes::AppendEntries, kind, option).await? {
             control_reply::Kind::Heartbeat(reply) => {
@@ -141,31 +128,14 @@ impl Client {
         &self,
         request: AppendEntriesRequest<C>,
         option: &RPCOption,
-    ) -> Result<StreamAppendResult<C>, RPCError<C>> {
+    ) -> Result<AppendResult<C>, RPCError<C>> {
         let (vote, acknowledged) = (request.vote, request.prev_log_id);
         match (self.urgent_append(request, option).await?, acknowledged) {
-            (Err(StreamAppendError::Conflict(_)), Some(acknowledged)) => {
+            (Err(AppendError::Conflict { .. }), Some(acknowledged)) => {
                 Err(self.expose(&vote, &acknowledged, option).await)
             }
             (answer, _) => Ok(answer),
         }
-    }
-
-    /// Asks the target which of the last entries it has. If it does not respond in time, openraft's probes are sent as
-    /// they are.
-    async fn find_common_entry(&mut self, vote: RaftVote, option: &RPCOption) {
-        let Some(candidates) = self.common.candidates(&self.log, self.first_end).await else { return };
-        let mut common = None;
-        for round in candidates.chunks(QUESTIONS_PER_ROUND) {
-            let asked = round.iter().map(|entry| self.urgent_append(common_entry::question(vote, *entry), option));
-            let Ok(answers) = try_join_all(asked).await else { return };
-            self.responded_at = Some(Instant::now());
-            common = answers.into_iter().flatten().flatten().max();
-            if common.is_some() {
-                break;
-            }
-        }
-        self.common = CommonEntry::Known(common);
     }
 
     /// Informs the target that its log has lost an acknowledged entry, and reports it to openraft as unreachable.
@@ -210,7 +180,7 @@ fn vote_to_peer(request: &VoteRequest<C>) -> peer::VoteRequest {
     peer::VoteRequest {
         vote: Some(codec::vote_to_peer(&request.vote)),
         last: request.last_log_id.as_ref().map(codec::log_id_to_peer),
-        transfer: request.leadership_transfer,
+        transfer: request.leadership_transfer_from.is_some(),
     }
 }
 
@@ -221,14 +191,8 @@ impl RaftNetworkV2<C> for Client {
         &mut self,
         request: AppendEntriesRequest<C>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<C>, RPCError<C>> {
-        let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
-        Ok(match self.urgent_append(request, &option).await? {
-            Ok(flushed) if flushed == last => AppendEntriesResponse::Success,
-            Ok(flushed) => AppendEntriesResponse::PartialSuccess(flushed),
-            Err(StreamAppendError::Conflict(_)) => AppendEntriesResponse::Conflict,
-            Err(StreamAppendError::HigherVote(vote)) => AppendEntriesResponse::HigherVote(vote),
-        })
+    ) -> Result<AppendResult<C>, RPCError<C>> {
+        self.urgent_append(request, &option).await
     }
 
     fn stream_append<'s, S>(
@@ -250,19 +214,7 @@ impl RaftNetworkV2<C> for Client {
             let Some(first) = self.source.first_request(&mut input).await else {
                 return Ok(Box::pin(futures::stream::empty()) as Results<'s>);
             };
-            let follows_probe = std::mem::take(&mut self.has_answered_probe);
-            if follows_probe && common_entry::delays_search(&first.request, self.first_end) {
-                // openraft drops the request after this error, but would back off after many in a row. A made-up response
-                // would count as a sign of life.
-                return Err(RPCError::Network(NetworkError::from_string("the commit index waits for entries")));
-            }
-            self.find_common_entry(first.request.vote, &option).await;
-            if let Some(known) = self.common.answer(&first.request, self.acknowledged) {
-                (self.acknowledged, self.has_answered_probe) = (Some(known), true);
-                return Ok(Box::pin(futures::stream::iter([Ok(Ok(Some(known)))])) as Results<'s>);
-            }
             let has_just_responded = self.responded_at.take().is_some_and(|at| at.elapsed() < option.hard_ttl());
-            let has_entries = !first.request.entries.is_empty();
             let first = append::FirstRequest { is_sent_at_once: has_just_responded, ..first };
             // openraft allows a stream one heartbeat interval, which is too short for entries that wait for a disk.
             let answer_timeout = self.answer_timeout.max(option.soft_ttl());
@@ -270,7 +222,6 @@ impl RaftNetworkV2<C> for Client {
                 append::open(self.peer.bulk.clone(), self.source.clone(), first, input, answer_timeout).await?;
             Ok(Box::pin(results.map(move |answer| {
                 self.responded_at = answer.is_ok().then(Instant::now);
-                self.has_answered_probe = has_entries && answer.is_ok();
                 check_acknowledged(&mut self.acknowledged, answer)
             })) as Results<'s>)
         })

@@ -3,11 +3,11 @@
 //! entries are never lost.
 
 use openraft::errors::{RPCError, Unreachable};
-use openraft::raft::{StreamAppendError, StreamAppendResult};
+use openraft::raft::{AppendError, AppendResult};
 
 use super::super::types::{RaftLogId, TypeConfig};
 
-type Answer = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+type Answer = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 /// Returns the error that openraft sees instead of responses from a follower that has lost entries.
 pub fn unreachable() -> RPCError<TypeConfig> {
@@ -22,7 +22,7 @@ pub fn check_acknowledged(acknowledged: &mut Option<RaftLogId>, answer: Answer) 
             *acknowledged = last.max(*acknowledged);
             Ok(Ok(last))
         }
-        Ok(Err(StreamAppendError::Conflict(at))) if Some(at) <= *acknowledged => Err(unreachable()),
+        Ok(Err(AppendError::Conflict { log_id, .. })) if Some(log_id) <= *acknowledged => Err(unreachable()),
         other => other,
     }
 }
@@ -40,7 +40,7 @@ mod tests {
     #[test]
     fn what_was_acknowledged_cannot_be_taken_back() {
         let mut acknowledged = None;
-        let conflict = |at| Ok(Err(StreamAppendError::Conflict(at)));
+        let conflict = |log_id| Ok(Err(AppendError::Conflict { log_id, hint: None }));
         // Conflicts are normal while the leader searches for the end of the follower's log.
         assert!(matches!(check_acknowledged(&mut acknowledged, conflict(id(3, 9))), Ok(Err(_))));
         for index in [4, 8, 6] {

@@ -14,7 +14,6 @@ mod append;
 #[cfg(test)]
 mod append_test;
 mod client;
-mod common_entry;
 mod connection;
 mod control;
 mod lost_entries;

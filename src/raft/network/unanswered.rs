@@ -2,29 +2,14 @@
 
 use std::collections::VecDeque;
 
-use openraft::raft::AppendEntriesRequest;
-
-use super::super::types::TypeConfig;
 use super::silence::Silence;
 
 /// The kind of a message on an append stream that awaits the follower's response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Sent {
-    Entries,
-    /// A request without entries.
-    CommitIndex,
+    Request,
     /// The end of the stream, which the follower answers by ending its side.
     End,
-}
-
-impl Sent {
-    pub(super) fn of(request: &AppendEntriesRequest<TypeConfig>) -> Self {
-        if request.entries.is_empty() {
-            Self::CommitIndex
-        } else {
-            Self::Entries
-        }
-    }
 }
 
 /// The outstanding requests of an append stream, oldest first; responses arrive in the same order. The connection's

@@ -4,7 +4,7 @@ use proto::everstep::schedule::v1 as schedule;
 use proto::temporal::api::command::v1::Command;
 use proto::temporal::api::enums::v1::CommandType;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use statemachine::op::op::Kind;
 use statemachine::op::{CompleteWorkflowTask, Op, TaskRef};
 use statemachine::tables::{self, Table};

@@ -10,7 +10,7 @@ use proto::everstep::{batch, nexus, standalone};
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::HistoryEvent;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use statemachine::op::{answer, op::Kind, Answer};
 use statemachine::tables::{self, Table};
 use statemachine::Rule;

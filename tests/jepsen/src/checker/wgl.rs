@@ -243,7 +243,7 @@ mod tests {
     /// Compares the search with brute force over all orders, on small histories.
     #[test]
     fn the_search_agrees_with_brute_force() {
-        use rand::{rngs::StdRng, Rng, SeedableRng};
+        use rand::{rngs::StdRng, RngExt, SeedableRng};
         let (mut good, mut bad) = (0, 0);
         for seed in 0..600 {
             let mut random = StdRng::seed_from_u64(seed);

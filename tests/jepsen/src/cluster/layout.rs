@@ -8,7 +8,7 @@ use std::process::Stdio;
 use std::sync::Arc;
 
 use anyhow::Context;
-use rand::Rng;
+use rand::RngExt;
 use tokio::net::TcpListener;
 use tokio::process::Command;
 

@@ -9,7 +9,7 @@ use proto::temporal::api::workflowservice::v1::{
     PollActivityTaskQueueRequest, PollActivityTaskQueueResponse, RespondActivityTaskCompletedRequest,
     RespondActivityTaskFailedRequest,
 };
-use rand::Rng;
+use rand::RngExt;
 use serde_json::{json, Value};
 
 use super::{pause, ANSWER, POLL};

@@ -8,7 +8,7 @@ use proto::temporal::api::workflowservice::v1::{
     DescribeWorkflowExecutionRequest, DescribeWorkflowExecutionResponse, StartWorkflowExecutionResponse,
     TerminateWorkflowExecutionRequest,
 };
-use rand::Rng;
+use rand::RngExt;
 use serde_json::{json, Value};
 use tokio::task::JoinSet;
 use uuid::Uuid;

@@ -13,7 +13,7 @@ use proto::temporal::api::workflow::v1::NewWorkflowExecutionInfo;
 use proto::temporal::api::workflowservice::v1::{
     CreateScheduleRequest, DeleteScheduleRequest, DescribeScheduleRequest, DescribeScheduleResponse,
 };
-use rand::Rng;
+use rand::RngExt;
 use serde_json::{json, Value};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, Instant};

@@ -11,7 +11,7 @@ use proto::temporal::api::workflowservice::v1::{
     DescribeWorkflowExecutionRequest, DescribeWorkflowExecutionResponse, GetWorkflowExecutionHistoryRequest,
     GetWorkflowExecutionHistoryResponse,
 };
-use rand::Rng;
+use rand::RngExt;
 use serde_json::{json, Value};
 use tokio::task::JoinSet;
 
