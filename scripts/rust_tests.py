@@ -56,7 +56,7 @@ def run(test: Test, timeout: float) -> tuple[bool, str]:
     """Returns whether the test passed, and its report. Its servers and temporary files end with it."""
     began = time.monotonic()
     with tempfile.TemporaryFile() as log, tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as scratch:
-        process = subprocess.Popen(  # type: ignore[call-overload]  # `process_group` is new in 3.11, which scripts/test needs
+        process = subprocess.Popen(
             [test.program, "--exact", test.name, "--nocapture", "--color=never"],
             cwd=test.folder,
             env=os.environ | {"TMPDIR": scratch},

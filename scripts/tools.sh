@@ -9,16 +9,13 @@ declare -A CONDA_PACKAGES=(
   [manual]="temporalio-cli=1.7.0"
   [migration]="temporalio-cli=1.7.0"
 )
-# Debian's Go and Node.js are too old for the SDKs.
-command -v go >/dev/null || CONDA_PACKAGES[manual]+=" go-nocgo=1.26"
-command -v npm >/dev/null || CONDA_PACKAGES[manual]+=" nodejs=22"
 
 # Debian's packages, by step, as PROGRAM:PACKAGE. They are installed on the machine if the program is missing.
 declare -A DEBIAN_PACKAGES=(
   [cluster]="ps:procps"
   [jepsen]="ps:procps"
   [deploy]="skopeo:skopeo umoci:umoci openssl:openssl systemd-analyze:systemd"
-  [manual]="curl:curl jq:jq ip:iproute2 javac:default-jdk-headless mvn:maven"
+  [manual]="curl:curl jq:jq ip:iproute2"
   [pages]="nginx:nginx-light"
 )
 command -v google-chrome >/dev/null || DEBIAN_PACKAGES[pages]+=" chromium:chromium"
@@ -64,7 +61,7 @@ unpack_promtool() {
 
 # check_tools STEP…: says what will be installed, and fails if something is lacking that cannot be installed.
 check_tools() {
-  local step commit debian conda=() lacking=()
+  local step entry commit debian conda=() lacking=()
   debian=$(missing_debian_packages "$@" | sort -u | xargs)
   for step in "$@"; do has_conda_packages "$step" || conda+=("${CONDA_PACKAGES[$step]}"); done
   if [ -n "$debian" ]; then
@@ -79,8 +76,11 @@ check_tools() {
     say "To install in $EVERSTEP_CACHE/tools, from conda-forge: $(xargs -n 1 <<<"${conda[*]}" | sort -u | xargs)"
     command -v micromamba >/dev/null || lacking+=("micromamba, which installs from conda-forge: see https://mamba.readthedocs.io")
   fi
-  if [[ " $* " = *" build "* ]] && python3 -c 'import sys; sys.exit(sys.version_info >= (3, 11))' 2>/dev/null; then
-    lacking+=("Python 3.11 or newer")
+  if [[ " $* " = *" manual "* ]]; then
+    # Debian's releases of these are too old for the samples.
+    for entry in "go:Go 1.27" "npm:Node.js 26" "javac:Java 25" "mvn:Maven 3.10"; do
+      command -v "${entry%:*}" >/dev/null || lacking+=("${entry#*:}")
+    done
   fi
   for step in fmt clippy; do
     [[ " $* " != *" $step"* ]] || cargo "$step" --version >/dev/null 2>&1 || lacking+=("cargo $step: see https://rustup.rs")

@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 import threading
 import time
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from urllib.parse import unquote
 
 from shop import CARD, ORDERS, Shop, eventually, history, run, serving
@@ -95,7 +95,7 @@ async def until_the_disaster(shop, bucket, key):
     histories |= await survive_a_split_on_a_slow_bucket(shop, bucket)
     with uploads_held(bucket):
         histories |= await shop.place(range(60, 70))
-        moment = datetime.now(timezone.utc).isoformat()
+        moment = datetime.now(UTC).isoformat()
     rows = await check(shop, bucket, histories)
     assert rows > len(histories), "the last kill has repeated an upload"
     run(f"everstep backup create --storage {ROOT}/backup --key-file {key} --address {shop.peer}", bucket)

@@ -116,7 +116,7 @@ async def finish(client: Client) -> list[str]:
             delivered += 1
             try:
                 result = await asyncio.wait_for(handle.result(), 60)
-            except (WorkflowFailureError, asyncio.TimeoutError) as error:
+            except (TimeoutError, WorkflowFailureError) as error:
                 result = repr(error)
             if result != f"charged {run.id}, notes: paid, packed":
                 wrong.append(f"{run.id}: {result}")

@@ -1,6 +1,5 @@
 """Workflows of the stored data directories. Changing them would break the open ones."""
 
-import asyncio
 from datetime import timedelta
 
 from temporalio import activity, workflow
@@ -30,7 +29,7 @@ class Order:
         if waits:
             try:
                 await workflow.wait_condition(lambda: self.delivered, timeout=timedelta(days=365))
-            except asyncio.TimeoutError:
+            except TimeoutError:
                 return f"{charged}, lost"
         return f"{charged}, notes: {', '.join(self.notes)}"
 

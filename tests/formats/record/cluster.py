@@ -112,7 +112,7 @@ class Cluster:
         return self.run(*arguments, "--address", self.peer[1])
 
     @contextmanager
-    def beside(self) -> Iterator["Cluster"]:
+    def beside(self) -> Iterator[Cluster]:
         """Gives the block a second cluster, which is not recorded."""
         (self.folder / "other").mkdir()
         other = Cluster(self.folder / "other", self.program)
