@@ -4,15 +4,15 @@
 //! TMPDIR=/on/a/disk cargo bench --bench lists          RUNS sets the number of runs, by default 1000000
 //! ```
 
-use criterion::{criterion_group, criterion_main, Criterion};
-use everstep::reads::visibility::{count, list, PageRequest};
+use criterion::{Criterion, criterion_group, criterion_main};
+use everstep::reads::visibility::{PageRequest, count, list};
 use everstep::storage::{LogId, ReadView, Resources, StateStore, StorageConfig};
 use proto::temporal::api::common::v1::{Payload, SearchAttributes, WorkflowExecution, WorkflowType};
 use proto::temporal::api::enums::v1::{IndexedValueType, WorkflowExecutionStatus as Status};
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use statemachine::state::{Namespace, PostingsMade, Visible};
-use statemachine::tables::{self, id_text, List, RunKey, VisibleKey};
-use statemachine::time::{duration, timestamp, MINUTE, SECOND};
+use statemachine::tables::{self, List, RunKey, VisibleKey, id_text};
+use statemachine::time::{MINUTE, SECOND, duration, timestamp};
 use statemachine::visibility::postings;
 use statemachine::{Kv, MemoryKv, Txn};
 

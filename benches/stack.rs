@@ -6,11 +6,11 @@
 //! ```
 
 use std::collections::BTreeSet;
-use std::sync::{mpsc, Arc};
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use bytes::Bytes;
-use criterion::{criterion_group, criterion_main, BatchSize, Criterion, Throughput};
+use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 use everstep::matching::{
     Call, Lanes, Levels, Limits, Matching, Page, PollRequest, PollResult, Reply, Task, TaskSource, Topology,
 };
@@ -18,18 +18,18 @@ use everstep::reads;
 use everstep::reads::visibility::PageRequest;
 use everstep::storage::{LogEntry, LogId, LogStore, Resources, ShardLog, StateStore, StorageConfig};
 use futures::future::BoxFuture;
-use proto::temporal::api::command::v1::{command, Command, RecordMarkerCommandAttributes};
+use proto::temporal::api::command::v1::{Command, RecordMarkerCommandAttributes, command};
 use proto::temporal::api::common::v1::WorkflowType;
 use proto::temporal::api::enums::v1::CommandType;
 use proto::temporal::api::namespace::v1::NamespaceInfo;
 use proto::temporal::api::taskqueue::v1::TaskQueue;
 use proto::temporal::api::workflowservice::v1::{RespondWorkflowTaskCompletedRequest, StartWorkflowExecutionRequest};
 use statemachine::op::op::Kind;
-use statemachine::op::{self, answer, Poller, TaskRef};
+use statemachine::op::{self, Poller, TaskRef, answer};
 use statemachine::tables::{List, RunKey};
 use statemachine::testing::Harness;
-use statemachine::time::{duration, MINUTE};
-use statemachine::{apply, state, Effect, Kv, QueueKey, TaskType, Txn};
+use statemachine::time::{MINUTE, duration};
+use statemachine::{Effect, Kv, QueueKey, TaskType, Txn, apply, state};
 
 const WORKFLOWS: usize = 10_000;
 const EVENTS: usize = 1_000;

@@ -11,23 +11,23 @@ use std::time::{Duration, Instant};
 
 use criterion::Criterion;
 use prost::{Message as _, Name};
-use proto::temporal::api::command::v1::{command, Command, RecordMarkerCommandAttributes};
+use proto::temporal::api::command::v1::{Command, RecordMarkerCommandAttributes, command};
 use proto::temporal::api::command::v1::{ProtocolMessageCommandAttributes, ScheduleActivityTaskCommandAttributes};
 use proto::temporal::api::common::v1::{ActivityType, WorkflowExecution, WorkflowType};
 use proto::temporal::api::enums::v1::CommandType;
 use proto::temporal::api::protocol::v1::Message;
 use proto::temporal::api::taskqueue::v1::TaskQueue;
-use proto::temporal::api::update::v1::{outcome, Acceptance, Input, Meta, Outcome, Request, Response};
+use proto::temporal::api::update::v1::{Acceptance, Input, Meta, Outcome, Request, Response, outcome};
 use proto::temporal::api::workflowservice::v1::{
     RespondWorkflowTaskCompletedRequest, SignalWorkflowExecutionRequest, StartWorkflowExecutionRequest,
     UpdateWorkflowExecutionRequest,
 };
-use statemachine::op::{self, answer, op::Kind, Poller, TaskRef};
+use statemachine::op::{self, Poller, TaskRef, answer, op::Kind};
 use statemachine::tables::ReadyKey;
-use statemachine::testing::harness::apply_to;
 use statemachine::testing::Harness;
-use statemachine::time::{duration, MINUTE, SECOND};
-use statemachine::{apply, Effect, Outcome as Applied, QueueKey, TaskType, Txn};
+use statemachine::testing::harness::apply_to;
+use statemachine::time::{MINUTE, SECOND, duration};
+use statemachine::{Effect, Outcome as Applied, QueueKey, TaskType, Txn, apply};
 
 /// Maximum cost of a step in a large workflow, in relation to a small one.
 const RATIO_MAX: f64 = 1.5;

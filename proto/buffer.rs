@@ -35,9 +35,5 @@ pub fn encode(message: &dyn Message) -> Bytes {
 }
 
 fn offset_for(bytes: usize) -> usize {
-    if bytes < LARGE_BYTES_MIN {
-        0
-    } else {
-        OFFSET
-    }
+    if bytes < LARGE_BYTES_MIN { 0 } else { OFFSET }
 }

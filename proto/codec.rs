@@ -4,8 +4,8 @@
 use std::marker::PhantomData;
 
 use bytes::{Buf, Bytes};
-use tonic::codec::{self, BufferSettings, DecodeBuf, EncodeBuf};
 use tonic::Status;
+use tonic::codec::{self, BufferSettings, DecodeBuf, EncodeBuf};
 
 use crate::Message;
 

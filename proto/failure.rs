@@ -7,7 +7,7 @@
 
 use bytes::{Buf, BufMut, Bytes};
 use prost::encoding::{
-    check_wire_type, decode_key, decode_varint, message, skip_field, string, DecodeContext, WireType,
+    DecodeContext, WireType, check_wire_type, decode_key, decode_varint, message, skip_field, string,
 };
 use prost::{DecodeError, Message, Name};
 

@@ -2,7 +2,7 @@
 //! so the server can pass the stored bytes on to a client without decoding and encoding them again.
 
 use bytes::{Buf, BufMut};
-use prost::encoding::{message, skip_field, DecodeContext, WireType};
+use prost::encoding::{DecodeContext, WireType, message, skip_field};
 use prost::{DecodeError, Message};
 
 use crate::temporal::api::history::v1::HistoryEvent;

@@ -5,8 +5,8 @@
 //! compiles that code once. The bytes and the errors are prost's.
 
 use bytes::{Buf, Bytes};
-use prost::encoding::{decode_key, WireType};
 use prost::DecodeError;
+use prost::encoding::{WireType, decode_key};
 pub use tonic::codec::EncodeBuf;
 
 /// Use this trait instead of `prost::Message`. Every generated message has it, and [`impl_message!`] adds it to others.

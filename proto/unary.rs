@@ -4,7 +4,7 @@
 //! about 200 RPCs. `build_unary.rs` sends the generated services through this module, in which tonic sees the same two types
 //! for every RPC: a boxed message that it sends, and the bytes that it receives.
 
-use std::future::{ready, Future};
+use std::future::{Future, ready};
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -12,12 +12,12 @@ use bytes::Bytes;
 use tonic::client::GrpcService;
 use tonic::codec::{self, BufferSettings, EnabledCompressionEncodings as Encodings, EncodeBuf};
 use tonic::codegen::http::uri::PathAndQuery;
-use tonic::codegen::{http, Body, BoxFuture, StdError};
+use tonic::codegen::{Body, BoxFuture, StdError, http};
 use tonic::server::{Grpc, UnaryService};
 use tonic::{Request, Response, Status};
 
-use crate::codec::{buffer_settings, decode, encode, Undecoded};
 use crate::Message;
+use crate::codec::{Undecoded, buffer_settings, decode, encode};
 
 type Handling = BoxFuture<Response<Outgoing>, Status>;
 type Serving<'a> = Pin<Box<dyn Future<Output = http::Response<tonic::body::Body>> + Send + 'a>>;

@@ -4,7 +4,7 @@
 //! hundred in memory. A nested message weighs 1, an element of a list 2, an entry of a map 4, and a command or an event 6.
 //! One unit then stands for at most about 160 bytes of memory.
 
-use prost::encoding::{decode_key, decode_varint, skip_field, DecodeContext, WireType};
+use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 
 /// Maximum nesting depth that is weighed. Decoders refuse deeper messages anyway.
 const DEPTH_MAX: u32 = 200;

@@ -1,7 +1,5 @@
 """Switches three nodes under load from one program to another and back (see scripts/upgrade)."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -2,8 +2,8 @@
 //! creates a task also starts it, and no separate `StartTask` entry is needed
 //! (docs/internals/adr/0006-expected-polls.md).
 
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use everstep::config::{Config, NamespaceSeed};

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use proto::Message;
 use proto::everstep::schedule::v1 as schedule;
 use proto::temporal::api::command::v1::{command::Attributes, *};
 use proto::temporal::api::common::v1::{ActivityType, Header, Memo, Payload, Payloads, WorkflowType};
@@ -10,11 +11,10 @@ use proto::temporal::api::history::v1::SignalExternalWorkflowExecutionInitiatedE
 use proto::temporal::api::schedule::v1::{self as api, schedule_action::Action};
 use proto::temporal::api::workflow::v1::NewWorkflowExecutionInfo;
 use proto::temporal::api::workflowservice::v1::{CreateScheduleRequest, StartWorkflowExecutionRequest};
-use proto::Message;
 use statemachine::op::{self, op::Kind};
-use statemachine::time::{duration, timestamp, DAY, MINUTE, SECOND};
+use statemachine::time::{DAY, MINUTE, SECOND, duration, timestamp};
 
-use crate::shard::{command, execution, input, largest, payload, queue, Case, Shard};
+use crate::shard::{Case, Shard, command, execution, input, largest, payload, queue};
 
 const LARGE: usize = 2_000_000;
 

@@ -19,7 +19,7 @@ use everstep::storage::{LogId, Resources, StateStore, StorageConfig};
 use mimalloc as _;
 use proto::Message;
 use statemachine::op::op::Kind;
-use statemachine::op::{answer, Op, Proposal, Tick};
+use statemachine::op::{Op, Proposal, Tick, answer};
 use statemachine::tables::DeadlineKey;
 use statemachine::{MemoryKv, Txn};
 

@@ -1,20 +1,20 @@
 //! Builds the rows of a case in memory, by the ops that clients and workers would send.
 
-use proto::temporal::api::command::v1::command::Attributes;
+use proto::Message;
 use proto::temporal::api::command::v1::Command;
+use proto::temporal::api::command::v1::command::Attributes;
 use proto::temporal::api::common::v1::{Payload, Payloads, WorkflowExecution, WorkflowType};
 use proto::temporal::api::enums::v1::CommandType;
 use proto::temporal::api::taskqueue::v1::TaskQueue;
 use proto::temporal::api::workflowservice::v1::*;
-use proto::Message;
 use statemachine::limits::Limits;
 use statemachine::op::op::Kind;
-use statemachine::op::{self, answer, Op, Poller, Proposal};
+use statemachine::op::{self, Op, Poller, Proposal, answer};
 use statemachine::tables::{self, ReadyKey};
-use statemachine::testing::harness::apply_to;
 use statemachine::testing::Harness;
-use statemachine::time::{duration, MINUTE};
-use statemachine::{budget, MemoryKv, QueueKey, TaskType};
+use statemachine::testing::harness::apply_to;
+use statemachine::time::{MINUTE, duration};
+use statemachine::{MemoryKv, QueueKey, TaskType, budget};
 
 /// Largest gRPC request.
 const REQUEST_BYTES_MAX: usize = 4 << 20;

@@ -8,7 +8,7 @@ use proc_macro::TokenStream;
 use quote::quote;
 use syn::visit_mut::{self, VisitMut};
 use syn::{
-    parse_macro_input, parse_quote, FnArg, ItemFn, Lifetime, Pat, Receiver, ReceiverKind, ReturnType, TypeReference,
+    FnArg, ItemFn, Lifetime, Pat, Receiver, ReceiverKind, ReturnType, TypeReference, parse_macro_input, parse_quote,
 };
 
 /// Makes an `async fn` return a boxed future, which is `Send` unless the attribute is `#[boxed(?Send)]`. Put it on large

@@ -1,7 +1,7 @@
 //! Parses and formats sizes and counts: `67108864`, `"64MiB"`, `"1.5 GB"`.
 
 use bytesize::ByteSize;
-use serde::{de, Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use toml::Value;
 
 const EXAMPLES: &str = "such as 67108864 or \"64MiB\"";

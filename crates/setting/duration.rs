@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use serde::{de, Deserialize, Deserializer, Serializer};
+use serde::{Deserialize, Deserializer, Serializer, de};
 use toml::Value;
 
 /// Go's duration units (and `d` for days), each with the longer spellings that settings also accept.

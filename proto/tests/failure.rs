@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use prost::{Message, Name};
 use prost_types::{DescriptorProto, FileDescriptorSet};
-use proto::failure::{failure, Failure, CAUSES_KEPT};
+use proto::failure::{CAUSES_KEPT, Failure, failure};
 use proto::temporal::api::common::v1::Payload;
 use proto::temporal::api::failure::v1::ApplicationFailureInfo;
 

@@ -1,8 +1,8 @@
 //! Decoding that shares bytes.
 
 use bytes::Bytes;
-use proto::temporal::api::common::v1::{Payload, Payloads};
 use proto::Message;
+use proto::temporal::api::common::v1::{Payload, Payloads};
 
 fn payloads() -> Payloads {
     let metadata = [("encoding".to_owned(), "json/plain".into()), ("empty".to_owned(), Bytes::new())].into();

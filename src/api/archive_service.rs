@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use proto::everstep::archive::v1 as service;
 use statemachine::archive::settings;
-use statemachine::{tables, Reject};
+use statemachine::{Reject, tables};
 
 use crate::call::Call;
 use crate::errors::ApiError;

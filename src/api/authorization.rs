@@ -7,11 +7,11 @@ use std::sync::Arc;
 use everstep_auth::{Access, Authenticator, Caller, Credentials, Grant, Refusal, Scope};
 use everstep_base::audit::AuditLog;
 use everstep_base::listener::Client;
-use http::header::AUTHORIZATION;
 use http::Request;
+use http::header::AUTHORIZATION;
 use proto::temporal::api::errordetails::v1::PermissionDeniedFailure;
-use statemachine::reject::code;
 use statemachine::Reject;
+use statemachine::reject::code;
 use tonic::body::Body;
 
 use super::errors::ApiError;

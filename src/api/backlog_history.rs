@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use everstep_base::periodic;
-use everstep_cluster::{now, Consistency, Router};
+use everstep_cluster::{Consistency, Router, now};
 use everstep_reads::requests::CountBacklogs;
-use everstep_reads::trend::{Trend, PERIOD, PERIODS};
+use everstep_reads::trend::{PERIOD, PERIODS, Trend};
 use parking_lot::Mutex;
 use statemachine::tables::id_bytes;
 use tokio::time::Instant;

@@ -1,9 +1,9 @@
 //! Serves client connections. Each connection is closed gracefully at a maximum age, once its requests have finished.
 
 use std::convert::Infallible;
-use std::future::{poll_fn, Future};
+use std::future::{Future, poll_fn};
 use std::io;
-use std::pin::{pin, Pin};
+use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -15,10 +15,10 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
-use tonic::body::Body;
-use tonic::transport::server::Connected;
-use tonic::transport::Server;
 use tonic::Status;
+use tonic::body::Body;
+use tonic::transport::Server;
+use tonic::transport::server::Connected;
 use tower::{Service, ServiceExt};
 
 use super::call::timeout_of;
@@ -182,8 +182,8 @@ impl<T: Connected> AsyncWrite for Connection<T> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicU32, Ordering};
     use std::sync::Arc;
+    use std::sync::atomic::{AtomicU32, Ordering};
 
     use hyper_util::rt::{TokioExecutor, TokioIo};
     use proto::grpc::health::v1::health_client::HealthClient;

@@ -6,12 +6,12 @@ use everstep_archive::ArchiveError;
 use everstep_cluster::{FetchError, RouteError};
 use everstep_matching::Exhausted;
 use prost::Name;
+use proto::Message;
 use proto::temporal::api::enums::v1::{ResourceExhaustedCause as Cause, ResourceExhaustedScope as Scope};
 use proto::temporal::api::errordetails::v1::ResourceExhaustedFailure;
-use proto::Message;
-use statemachine::reject::{code, Stop};
+use statemachine::reject::{Stop, code};
 use statemachine::text::{pascal_case, truncate};
-use statemachine::{op, Fault, Reject};
+use statemachine::{Fault, Reject, op};
 use tonic::{Code, Status};
 
 /// gRPC's header for the delay before a retry, and its value in milliseconds.

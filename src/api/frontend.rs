@@ -12,22 +12,22 @@ use everstep_base::audit::{self, AuditLog};
 use everstep_base::config::{Config, LiveConfig};
 use everstep_base::listener::Client;
 use everstep_base::telemetry::requests::name_namespace;
-use everstep_base::token::{as_text, bad_task_token, QueryRef, TokenKind, Tokens};
+use everstep_base::token::{QueryRef, TokenKind, Tokens, as_text, bad_task_token};
 use everstep_cluster::{
     Committed, Consistency, NamespaceError, Namespaces, QueryResults, ReadOnly, Router, Server, Target, Watch,
 };
 use everstep_matching::Matching;
 use everstep_reads::requests::{Read, Search};
 use prost::Name;
+use proto::Message;
 use proto::temporal::api::enums::v1::NamespaceState;
 use proto::temporal::api::errordetails::v1::NamespaceInvalidStateFailure;
-use proto::Message;
 use statemachine::op::op::Kind as OpKind;
-use statemachine::op::{self, answer, NamespaceMetadata};
+use statemachine::op::{self, NamespaceMetadata, answer};
 use statemachine::reject::code;
 use statemachine::time::nanos_or_zero;
-use statemachine::{state, Reject, Rule};
-use tokio::time::{timeout_at, Instant};
+use statemachine::{Reject, Rule, state};
+use tokio::time::{Instant, timeout_at};
 
 use super::admission::Admission;
 use super::authorization::{unauthorized, unchecked};

@@ -6,7 +6,7 @@
 use std::future::Future;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
-use std::task::{ready, Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use bytes::BytesMut;
 use futures::future::{Fuse, FusedFuture, FutureExt};
@@ -97,7 +97,7 @@ impl AsyncWrite for GatheredWrites {
 mod tests {
     use std::time::Duration;
 
-    use tokio::io::{duplex, AsyncReadExt};
+    use tokio::io::{AsyncReadExt, duplex};
     use tokio::time::timeout;
 
     use super::*;

@@ -49,5 +49,5 @@ pub use frontend::{ApiParts, Frontend};
 pub use memory::Memory;
 pub use operator_service::OperatorService;
 pub use server::serve;
-pub use workflow_service::concurrency::ConcurrencyService;
 pub use workflow_service::WorkflowService;
+pub use workflow_service::concurrency::ConcurrencyService;

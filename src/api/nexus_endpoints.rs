@@ -1,20 +1,20 @@
 //! The RPCs that manage Nexus endpoints.
 
-use everstep_base::token::{bad_page_token, ListPage, TokenKind};
+use everstep_base::token::{ListPage, TokenKind, bad_page_token};
 use everstep_cluster::Target;
 use everstep_raft::ReadView;
-use proto::everstep::nexus::v1::{op::Kind, CreateEndpoint, DeleteEndpoint, Endpoint as Row, Op, UpdateEndpoint};
-use proto::temporal::api::nexus::v1::{endpoint_target::Variant, Endpoint, EndpointSpec};
-use proto::temporal::api::operatorservice::v1 as service;
 use proto::Message;
+use proto::everstep::nexus::v1::{CreateEndpoint, DeleteEndpoint, Endpoint as Row, Op, UpdateEndpoint, op::Kind};
+use proto::temporal::api::nexus::v1::{Endpoint, EndpointSpec, endpoint_target::Variant};
+use proto::temporal::api::operatorservice::v1 as service;
 use statemachine::nexus::endpoint::name;
 use statemachine::op::{answer, op};
 use statemachine::time::timestamp_if_set;
-use statemachine::{tables, Reject, Rule};
+use statemachine::{Reject, Rule, tables};
 
 use super::call::Call;
 use super::errors::ApiError;
-use super::frontend::{Frontend, CALL_TIMEOUT};
+use super::frontend::{CALL_TIMEOUT, Frontend};
 use super::validate;
 
 const NAME_BYTES_MAX: usize = 200;

@@ -5,17 +5,17 @@ use std::sync::Arc;
 
 use everstep_reads as reads;
 use everstep_reads::search_attributes::is_reserved;
+use proto::Message;
 use proto::temporal::api::enums::v1::IndexedValueType;
 use proto::temporal::api::operatorservice::v1 as service;
-use proto::Message;
-use statemachine::op::op::Kind;
-use statemachine::op::{answer, ChangeSearchAttributes, DeleteNamespace};
-use statemachine::time::nanos_or_zero;
 use statemachine::Reject;
+use statemachine::op::op::Kind;
+use statemachine::op::{ChangeSearchAttributes, DeleteNamespace, answer};
+use statemachine::time::nanos_or_zero;
 
 use super::call::Call;
 use super::errors::ApiError;
-use super::frontend::{name_of, Frontend, CALL_TIMEOUT};
+use super::frontend::{CALL_TIMEOUT, Frontend, name_of};
 use super::serve::serve;
 use super::{nexus_endpoints, validate};
 

@@ -3,14 +3,14 @@
 //! requests a little later.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use everstep_base::config::LiveConfig;
 use everstep_base::rate_limit::{Limit, TokenBucket};
 use parking_lot::Mutex;
 use proto::temporal::api::enums::v1::{ResourceExhaustedCause as Cause, ResourceExhaustedScope as Scope};
-use statemachine::{state, Reject};
+use statemachine::{Reject, state};
 use tokio::time::Instant;
 
 use super::errors::exhausted;
@@ -151,8 +151,10 @@ mod tests {
     #[test]
     fn by_default_requests_are_not_counted() {
         let (quotas, now) = (quotas(|_| ()), Instant::now());
-        assert!((0..100_000)
-            .all(|_| quotas.admit(&namespace("a"), now).is_ok() && quotas.admit_visibility("a", now).is_ok()));
+        assert!(
+            (0..100_000)
+                .all(|_| quotas.admit(&namespace("a"), now).is_ok() && quotas.admit_visibility("a", now).is_ok())
+        );
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use everstep_base::audit::Record;
 use tonic::{Response, Status};
 
-use super::errors::{code_of, ApiError};
+use super::errors::{ApiError, code_of};
 
 /// Maps each RPC of a service to its handler, and wraps every handler in the same steps: write the audit record, repeat
 /// a read whose response had to wait for memory, recheck the API key, and count the response's memory.

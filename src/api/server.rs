@@ -7,7 +7,7 @@ use anyhow::Context;
 use everstep_base::boxed;
 use everstep_base::listener::Listener;
 use everstep_base::telemetry::requests::MetricsLayer;
-use futures::future::{join, ready, FutureExt, OptionFuture};
+use futures::future::{FutureExt, OptionFuture, join, ready};
 use proto::everstep::archive::v1::archive_service_server::ArchiveServiceServer;
 use proto::everstep::concurrency::v1::concurrency_service_server::ConcurrencyServiceServer;
 use proto::everstep::migration_service::v1::migration_service_server::MigrationServiceServer;
@@ -20,8 +20,8 @@ use tonic::codec::CompressionEncoding;
 use tonic::service::Routes;
 use tonic::transport::Server;
 use tonic_reflection::server::Builder as Reflection;
-use tower::util::BoxCloneSyncService;
 use tower::Layer;
+use tower::util::BoxCloneSyncService;
 
 use super::archive_service::ArchiveService;
 use super::authorization::Authorization;
@@ -29,10 +29,10 @@ use super::frontend::{ApiParts, Frontend};
 use super::health::HealthService;
 use super::http::{self, Gateway};
 use super::interceptor::InterceptorLayer;
-use super::migration::{same_cluster, MigrationService};
+use super::migration::{MigrationService, same_cluster};
 use super::operator_service::OperatorService;
 use super::workflow_service::WorkflowService;
-use super::{connections, memory, ConcurrencyService};
+use super::{ConcurrencyService, connections, memory};
 
 /// Maximum number of concurrent requests on one connection. A worker keeps only a few dozen polls open, but a client
 /// has one open request for each workflow result that it awaits. The long poll quotas bound those requests.

@@ -6,13 +6,13 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use everstep_reads::requests::{scope, CountMatches, CountStoredBytes, ListKind};
+use everstep_reads::requests::{CountMatches, CountStoredBytes, ListKind, scope};
 use parking_lot::Mutex;
 use proto::temporal::api::enums::v1::{ResourceExhaustedCause as Cause, ResourceExhaustedScope as Scope};
-use statemachine::{state, Reject};
+use statemachine::{Reject, state};
 use tokio::time::Instant;
 
-use super::errors::{exhausted, ApiError};
+use super::errors::{ApiError, exhausted};
 use super::frontend::{Frontend, Namespace};
 
 /// Minimum interval between two measurements of a namespace's usage.

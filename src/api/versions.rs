@@ -1,8 +1,8 @@
 //! Checks that client and server support each other's versions (Temporal: common/headers/version_checker.go).
 
 use proto::temporal::api::errordetails::v1 as details;
-use statemachine::reject::code;
 use statemachine::Reject;
+use statemachine::reject::code;
 
 /// Release of Temporal that this server behaves like. Clients use it to decide which features they may use.
 pub const SERVER_VERSION: &str = "1.31.2";

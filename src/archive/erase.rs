@@ -7,20 +7,20 @@ use chrono::TimeDelta;
 use everstep_base::{blocking, boxed};
 use everstep_cluster::{Consistency, FetchError, Target};
 use everstep_reads::requests::{CountStubs, GetRun};
+use statemachine::Reject;
 use statemachine::archive::{
-    op, settings, start_of, to_op, EraseFromArchiveRequest, EraseFromArchiveResponse, FileId, Remove,
+    EraseFromArchiveRequest, EraseFromArchiveResponse, FileId, Remove, op, settings, start_of, to_op,
 };
 use statemachine::reject::code;
 use statemachine::state::Namespace;
 use statemachine::time::nanos_of_timestamp;
-use statemachine::Reject;
-use tokio::time::{sleep, Instant};
+use tokio::time::{Instant, sleep};
 
 use crate::folders::Folders;
-use crate::runs_file::{info, rewrite, Head};
+use crate::runs_file::{Head, info, rewrite};
 use crate::verify::check_lone_index;
 use crate::walk::Walk;
-use crate::{flush, Archive, ArchiveError, CALL_TIMEOUT};
+use crate::{Archive, ArchiveError, CALL_TIMEOUT, flush};
 
 /// Workflow ids by run id.
 pub(crate) type Runs = BTreeMap<String, String>;

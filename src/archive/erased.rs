@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use everstep_cluster::Consistency;
 use everstep_reads::requests::ListErased;
-use statemachine::archive::{day_of, start_of, Remove, Settled};
+use statemachine::archive::{Remove, Settled, day_of, start_of};
 use statemachine::tables;
 use tokio::time::Instant;
 

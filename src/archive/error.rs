@@ -13,7 +13,9 @@ pub enum ArchiveError {
     #[error("the namespace has no archive: enable its history archival first")]
     NoArchive,
     /// The storage lacks an archive's marker, so it is probably another folder or bucket.
-    #[error("{0} is missing: `archive.storage` must be the same folder or bucket on all nodes, and the one in which the archive began")]
+    #[error(
+        "{0} is missing: `archive.storage` must be the same folder or bucket on all nodes, and the one in which the archive began"
+    )]
     OtherStorage(String),
     #[error("the archive's key does not fit: {0}")]
     Key(String),

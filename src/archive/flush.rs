@@ -6,11 +6,11 @@ use bytes::Bytes;
 use everstep_base::boxed;
 use everstep_cluster::{Committed, Consistency, RouteError, Target};
 use everstep_reads::requests::CountWaiting;
-use statemachine::archive::{op, settings, to_op, Backlog, Cursor, Flush, FlushArchiveResponse};
-use statemachine::op::{answer, Op, SweepAnswer};
-use statemachine::state::Namespace;
 use statemachine::Reject;
-use tokio::time::{sleep, Instant};
+use statemachine::archive::{Backlog, Cursor, Flush, FlushArchiveResponse, op, settings, to_op};
+use statemachine::op::{Op, SweepAnswer, answer};
+use statemachine::state::Namespace;
+use tokio::time::{Instant, sleep};
 
 use crate::{Archive, ArchiveError, CALL_TIMEOUT, STEP_TIME};
 

@@ -14,7 +14,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use chrono::{DateTime, NaiveDate};
 use everstep_objectstore::Storage;
-use statemachine::archive::{day_of, settings, start_of, FileId, Root};
+use statemachine::archive::{FileId, Root, day_of, settings, start_of};
 use statemachine::state::Namespace;
 use statemachine::tables;
 

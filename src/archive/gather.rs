@@ -2,11 +2,11 @@
 
 use everstep_reads::requests::InTime;
 use proto::Message;
-use statemachine::archive::{day_of, Settled, Stub};
+use statemachine::archive::{Settled, Stub, day_of};
 use statemachine::tables::{self, WaitingKey};
-use statemachine::{visibility, Fault, Kv};
+use statemachine::{Fault, Kv, visibility};
 
-use crate::new_file::{settled, NewFile};
+use crate::new_file::{NewFile, settled};
 use crate::record;
 
 /// Maximum number of runs in a file. A list reads the entries of a whole file at once.

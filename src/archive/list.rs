@@ -7,13 +7,13 @@ use everstep_cluster::{Consistency, Target};
 use everstep_reads::archived::ArchivedPage;
 use everstep_reads::requests::{CountStubs, ListArchiveFiles, StubCount};
 use everstep_reads::visibility::Page;
-use statemachine::archive::{day_of, File};
+use statemachine::archive::{File, day_of};
 use statemachine::state::Namespace;
 use tokio::time::Instant;
 
 use crate::folders::given_up;
 use crate::open::note_damage;
-use crate::runs_file::{info, Head};
+use crate::runs_file::{Head, info};
 use crate::{Archive, ArchiveError, CALL_TIMEOUT, STEP_TIME};
 
 impl Archive {

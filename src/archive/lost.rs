@@ -6,10 +6,10 @@ use std::time::Duration;
 use chrono::{DateTime, SecondsFormat};
 use everstep_cluster::Consistency;
 use everstep_reads::requests::{FindStubs, StubPage};
-use statemachine::archive::{file_of, op, settings, to_op, Cursor, LostFile, Requeue, VerifyArchiveResponse};
+use statemachine::archive::{Cursor, LostFile, Requeue, VerifyArchiveResponse, file_of, op, settings, to_op};
 use tokio::time::Instant;
 
-use crate::folders::{given_up, Folders};
+use crate::folders::{Folders, given_up};
 use crate::salvage::Salvage;
 use crate::verify::Mode;
 use crate::{Archive, ArchiveError};

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use everstep_base::blocking;
-use statemachine::archive::{day_of, Contents, Entry, File, FileId, Settled, Stub};
+use statemachine::archive::{Contents, Entry, File, FileId, Settled, Stub, day_of};
 use statemachine::tables::{self, WaitingKey};
 
-use crate::folders::Folders;
-use crate::runs_file::{digest, Encoded, Head};
 use crate::ArchiveError;
+use crate::folders::Folders;
+use crate::runs_file::{Encoded, Head, digest};
 
 /// Runs that closed on one day.
 #[derive(Default)]

@@ -9,15 +9,15 @@ use everstep_base::{blocking, boxed};
 use everstep_cluster::{Consistency, Target};
 use everstep_reads::requests::{FoundStub, GetStub};
 use parking_lot::Mutex;
-use statemachine::archive::{file_of, Stub};
-use statemachine::state::Namespace;
 use statemachine::MemoryKv;
+use statemachine::archive::{Stub, file_of};
+use statemachine::state::Namespace;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use crate::folders::Folders;
-use crate::runs_file::{again_if_damaged, digest, Head};
-use crate::{record, Archive, ArchiveError};
+use crate::runs_file::{Head, again_if_damaged, digest};
+use crate::{Archive, ArchiveError, record};
 
 const CACHED_RUNS_MAX: usize = 64;
 /// Another cluster with the same storage may erase a run, which leaves this cluster's stub.

@@ -2,9 +2,9 @@
 
 use chrono::TimeDelta;
 use everstep_base::{boxed, clock};
-use statemachine::archive::{day_of, op, start_of, to_op, FileId, PruneArchiveRequest, PruneArchiveResponse, Remove};
-use statemachine::state::Namespace;
 use statemachine::Reject;
+use statemachine::archive::{FileId, PruneArchiveRequest, PruneArchiveResponse, Remove, day_of, op, start_of, to_op};
+use statemachine::state::Namespace;
 use tokio::time::Instant;
 
 use crate::folders::Folders;

@@ -2,7 +2,7 @@
 //! lengths before them, compressed together with Snappy. Stored rows stay readable for ever, and so do records.
 
 use statemachine::state::{Current, Run};
-use statemachine::tables::{self, prefix_end, RunKey, Table};
+use statemachine::tables::{self, RunKey, Table, prefix_end};
 use statemachine::{Fault, Kv, MemoryKv, Txn};
 
 /// Appends the uncompressed record of a run to `plain`. Returns the run's row.
@@ -61,7 +61,7 @@ pub(crate) fn decode(record: &[u8], (namespace_id, workflow_id, run_id): (&str, 
 #[cfg(test)]
 mod tests {
     use everstep_reads::{describe, history};
-    use statemachine::testing::{script, Harness};
+    use statemachine::testing::{Harness, script};
 
     use super::*;
 

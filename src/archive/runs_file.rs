@@ -14,12 +14,12 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use everstep_base::blocking;
-use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use proto::Message;
+use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use statemachine::archive::{Contents, Entry, FileId};
 
 use crate::folders::Folders;
-use crate::{index, ArchiveError};
+use crate::{ArchiveError, index};
 
 const MAGIC: &[u8; 8] = b"EVRUNS01";
 const CHECKED_FROM: usize = MAGIC.len() + blake3::OUT_LEN;

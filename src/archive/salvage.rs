@@ -7,15 +7,15 @@ use bytes::Bytes;
 use everstep_base::blocking;
 use everstep_reads::requests::ListedStub;
 use proto::Message;
-use statemachine::archive::{op, to_op, File, FileId, Settle};
+use statemachine::archive::{File, FileId, Settle, op, to_op};
 use statemachine::tables::{self, WaitingKey};
 use statemachine::visibility;
 use tokio::time::Instant;
 
-use crate::folders::{day_folder, parse_number, Folders, RUNS};
+use crate::folders::{Folders, RUNS, day_folder, parse_number};
 use crate::new_file::{self, NewFile};
-use crate::runs_file::{digest, info, Head};
-use crate::{record, Archive, ArchiveError, CALL_TIMEOUT, PAGE_RUNS};
+use crate::runs_file::{Head, digest, info};
+use crate::{Archive, ArchiveError, CALL_TIMEOUT, PAGE_RUNS, record};
 
 pub(crate) struct Salvage {
     pub(crate) found: NewFile,

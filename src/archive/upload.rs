@@ -8,15 +8,15 @@ use everstep_base::boxed;
 use everstep_cluster::{RouteError, Target};
 use everstep_objectstore::KeyError;
 use everstep_reads::requests::Cost;
-use statemachine::archive::{op, to_op, File, Settle, Settled};
+use statemachine::archive::{File, Settle, Settled, op, to_op};
 use statemachine::tables::{self, WaitingKey};
 use statemachine::time::SECOND;
 use statemachine::{Kv, Reject};
 use tokio::sync::Notify;
-use tokio::time::{sleep, timeout, Instant};
+use tokio::time::{Instant, sleep, timeout};
 
-use crate::gather::{gather, Gathered};
-use crate::{flush, new_file, Archive, ArchiveError, CALL_TIMEOUT, PAGE_RUNS};
+use crate::gather::{Gathered, gather};
+use crate::{Archive, ArchiveError, CALL_TIMEOUT, PAGE_RUNS, flush, new_file};
 
 /// Delay between ops, so that client requests are not held up.
 const PAGE_DELAY: Duration = Duration::from_millis(2);

@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use everstep_base::{blocking, boxed};
+use statemachine::Reject;
 use statemachine::archive::{Cursor, LostFile, VerifyArchiveRequest, VerifyArchiveResponse};
 use statemachine::state::Namespace;
-use statemachine::Reject;
 
 use crate::erased::Erased;
-use crate::folders::{given_up, Folders, RUNS};
-use crate::runs_file::{again_if_damaged, digest, info, is_among, Head};
+use crate::folders::{Folders, RUNS, given_up};
+use crate::runs_file::{Head, again_if_damaged, digest, info, is_among};
 use crate::walk::{Found, Walk};
 use crate::{Archive, ArchiveError};
 
@@ -202,11 +202,7 @@ async fn check_runs(folders: &Folders<'_>, found: &Found) -> Result<Head, Archiv
         let data = folders.read(&name, start..part.last().map_or(start, |(_, range)| range.end)).await?;
         let is_sound = |(entry, range): &(&statemachine::archive::Entry, std::ops::Range<u64>)| {
             let record = &data[(range.start - start) as usize..(range.end - start) as usize];
-            if entry.info.is_empty() {
-                record.iter().all(|byte| *byte == 0)
-            } else {
-                digest(record) == entry.digest
-            }
+            if entry.info.is_empty() { record.iter().all(|byte| *byte == 0) } else { digest(record) == entry.digest }
         };
         if !blocking::in_place(|| part.iter().all(is_sound)) {
             return Err(folders.damaged(&name, "a record was changed"));

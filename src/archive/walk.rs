@@ -4,12 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use everstep_base::clock;
-use statemachine::archive::{day_of, Cursor, File, FileId};
 use statemachine::Reject;
+use statemachine::archive::{Cursor, File, FileId, day_of};
 use tokio::time::Instant;
 
 use crate::erased::Erased;
-use crate::folders::{day_folder, given_up, parse_day, parse_number, Folders, INDEX, RUNS};
+use crate::folders::{Folders, INDEX, RUNS, day_folder, given_up, parse_day, parse_number};
 use crate::{Archive, ArchiveError, STEP_TIME};
 
 /// What is known of a file before it is read.

@@ -19,9 +19,9 @@ use tokio::time::timeout;
 use tonic::async_trait;
 
 use super::login::client_secret;
-use super::session::{is_session, SessionKey};
+use super::session::{SessionKey, is_session};
 use super::tokens::{Purpose, Tokens};
-use super::{api_key, key_set, Caller, Refusal};
+use super::{Caller, Refusal, api_key, key_set};
 
 /// Maximum number of concurrent cluster lookups of API keys that this node does not know.
 const SEARCHES_MAX: usize = 8;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{anyhow, bail, ensure, Context};
+use anyhow::{Context, anyhow, bail, ensure};
 use bytes::Bytes;
 use everstep_base::config::Auth;
 use everstep_base::http_client::HttpClient;

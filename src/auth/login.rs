@@ -8,14 +8,14 @@
 
 use std::time::Duration;
 
-use anyhow::{ensure, Context};
-use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use anyhow::{Context, ensure};
 use base64::Engine;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use everstep_base::config::file::decode;
-use everstep_base::config::{at_home, Auth, Login};
+use everstep_base::config::{Auth, Login, at_home};
 use form_urlencoded::Serializer;
-use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::Request;
+use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http_body_util::Full;
 use serde::Deserialize;
 use sha2::{Digest, Sha256};

@@ -6,12 +6,12 @@
 //! OAuth client secret, if there is one, so a cluster backup is not enough to forge a session, and changing the client
 //! secret ends all sessions.
 
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::{Deserialize, Serialize};
 
-use super::claims::Identity;
 use super::Refusal;
+use super::claims::Identity;
 
 const PREFIX: &str = "session.";
 

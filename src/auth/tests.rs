@@ -1,17 +1,17 @@
 //! Tests the authenticator against a fake identity provider: key rotation, and logins with the token layouts of common
 //! providers.
 
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use everstep_base::config::{Auth, Login};
 use futures::future::join_all;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::permissions::Roles;
-use super::testing::{authenticator, Behavior, Keys, Provider, Signer, CODE, KEY, SECRET};
+use super::testing::{Behavior, CODE, KEY, Keys, Provider, SECRET, Signer, authenticator};
 use super::*;
 
 /// Authenticates as the API does: with local keys first, then with a lookup if the key is unknown.

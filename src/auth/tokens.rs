@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use everstep_base::config::{Auth, Login};
 use jsonwebtoken::errors::{Error, ErrorKind};
-use jsonwebtoken::{decode, decode_header, Algorithm, Validation};
+use jsonwebtoken::{Algorithm, Validation, decode, decode_header};
 use parking_lot::Mutex;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use super::claims::Claims;
 use super::key_set::{KeySets, SigningKey};
-use super::{signatures, Caller, Refusal};
+use super::{Caller, Refusal, signatures};
 
 /// Maximum size of a token. The 200 groups that Entra ID sends at most take 11 KB of it.
 const TOKEN_BYTES_MAX: usize = 16 << 10;

@@ -10,17 +10,17 @@ use std::time::Duration;
 
 use everstep_base::config::Backup;
 use everstep_base::{boxed, periodic};
-use everstep_cluster::{ReadOnly, Server, SYSTEM_SHARD};
+use everstep_cluster::{ReadOnly, SYSTEM_SHARD, Server};
 use everstep_objectstore::KeyError;
 use parking_lot::Mutex;
 use proto::everstep::admin::v1::BackupStatus;
 use statemachine::time::SECOND;
 use tokio::sync::Notify;
-use tokio::time::{sleep, timeout, Instant};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::copies::Round;
 use super::log_copy::WentBack;
-use super::{format_time, prune, Copies, Gap, Source, Storage};
+use super::{Copies, Gap, Source, Storage, format_time, prune};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Longest interval between the log copies of a cluster whose standby has claimed its place. A repeated promotion waits for one.

@@ -6,17 +6,17 @@
 
 use std::fmt;
 
-use anyhow::{bail, ensure, Context};
+use anyhow::{Context, bail, ensure};
 use everstep_base::boxed;
 use everstep_objectstore::{Damaged, KeyError};
-use futures::{stream, StreamExt, TryStreamExt};
+use futures::{StreamExt, TryStreamExt, stream};
 use statemachine::state::Split;
 
+use super::Storage;
 use super::objects::{
-    file_path, Description, Missing, Progress, ShardObjects, SnapshotName, CLUSTER, ENCRYPTED_FORMAT, PROGRESS,
+    CLUSTER, Description, ENCRYPTED_FORMAT, Missing, PROGRESS, Progress, ShardObjects, SnapshotName, file_path,
 };
 use super::ranges::TimeRange;
-use super::Storage;
 
 /// Maximum number of snapshot manifests that are read concurrently.
 const READS_MAX: usize = 16;
@@ -58,7 +58,10 @@ impl fmt::Display for Problem {
             Self::NoProgress => write!(f, "{PROGRESS} is missing or damaged, so later changes may be lost unnoticed"),
             Self::NoSnapshot { shard } => write!(f, "shard {shard} has no snapshot"),
             Self::NoSnapshotAfterGap => {
-                write!(f, "a snapshot after the last gap is missing or has yet to be copied, so later changes cannot be restored")
+                write!(
+                    f,
+                    "a snapshot after the last gap is missing or has yet to be copied, so later changes cannot be restored"
+                )
             }
             Self::LostManifest { shard, snapshot } => {
                 write!(

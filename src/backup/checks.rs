@@ -16,8 +16,8 @@ use futures::TryStreamExt;
 use proto::everstep::peer::v1::{Entry, HashFunction, SnapshotFile, SnapshotManifest};
 use tokio::time::Instant;
 
-use super::objects::{file_path, LogName, SnapshotName};
-use super::{log_segment, unchecked, Storage, StoredCluster};
+use super::objects::{LogName, SnapshotName, file_path};
+use super::{Storage, StoredCluster, log_segment, unchecked};
 
 /// How long a snapshot file that was found intact is trusted without being read again, unless it is rewritten.
 const TRUSTED_FOR: Duration = Duration::from_secs(24 * 3600);

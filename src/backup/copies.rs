@@ -8,7 +8,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{bail, ensure, Context};
+use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use everstep_base::rate_limit::Pacer;
 use futures::future::join_all;
@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use super::checks::FileChecks;
 use super::log_copy::LogCopy;
-use super::objects::{Description, Missing, Progress, ShardObjects, CLUSTER, ENCRYPTED_FORMAT, PROGRESS};
+use super::objects::{CLUSTER, Description, ENCRYPTED_FORMAT, Missing, PROGRESS, Progress, ShardObjects};
 use super::source::SourceCluster;
 use super::{Source, Storage, StoredCluster};
 

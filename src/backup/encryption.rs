@@ -67,7 +67,7 @@ mod tests {
     use everstep_objectstore::{Key, KeyError};
 
     use super::*;
-    use crate::objects::{Description, CLUSTER, ENCRYPTED_FORMAT};
+    use crate::objects::{CLUSTER, Description, ENCRYPTED_FORMAT};
     use crate::standby::claims::Claims;
     use crate::stored_clusters;
 

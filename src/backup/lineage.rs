@@ -4,12 +4,12 @@
 //! while the backup has its parent's last rows.
 
 use proto::everstep::peer::v1::SnapshotManifest;
-use statemachine::split::{layout, FIRST_INDEX};
+use statemachine::split::{FIRST_INDEX, layout};
 use statemachine::state::Split;
 
-use super::objects::{Missing, SnapshotName};
-use super::ranges::{intersect, merge, TimeRange};
 use super::StoredCluster;
+use super::objects::{Missing, SnapshotName};
+use super::ranges::{TimeRange, intersect, merge};
 
 impl StoredCluster {
     pub(super) fn splits_until(&self, moment: i64) -> impl Iterator<Item = &Split> {

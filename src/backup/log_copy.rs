@@ -5,7 +5,7 @@
 //! reachable replica has purged the next entry, the copier records a gap and continues after a replica's snapshot.
 //! Moments inside a gap cannot be restored.
 
-use anyhow::{bail, Context};
+use anyhow::{Context, bail};
 use everstep_base::blocking;
 use everstep_objectstore::Damaged;
 use proto::everstep::backup::v1::{CopyLogRequest, LogPart};
@@ -16,7 +16,7 @@ use super::checks::read_segment;
 use super::copies::{Copies, Round};
 use super::log_segment::SegmentWriter;
 use super::objects::{LogName, Missing, Progress};
-use super::source::{in_time, refused, Replica};
+use super::source::{Replica, in_time, refused};
 
 /// An idle shard's entries change nothing and are stored only once this many have accumulated. Each backup round adds
 /// one entry.

@@ -3,11 +3,11 @@
 
 use std::io::{Read, Write};
 
-use anyhow::{ensure, Context};
+use anyhow::{Context, ensure};
 use bytes::Bytes;
+use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
-use flate2::Compression;
 use prost::Message;
 use proto::everstep::peer::v1::Entry;
 

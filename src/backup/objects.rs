@@ -16,8 +16,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proto::everstep::peer::v1::{SnapshotFile, SnapshotManifest};
 use proto::Message;
+use proto::everstep::peer::v1::{SnapshotFile, SnapshotManifest};
 use serde::{Deserialize, Serialize};
 use statemachine::split::layout;
 use statemachine::state::Split;

@@ -12,7 +12,7 @@ use chrono::{DateTime, Utc};
 use everstep_base::boxed;
 
 use super::checks::FileChecks;
-use super::objects::{file_path, ShardObjects, SnapshotName, CLUSTER};
+use super::objects::{CLUSTER, ShardObjects, SnapshotName, file_path};
 use super::{Problem, Storage, StoredCluster, TimeRange};
 
 /// Minimum age at which a file that no manifest refers to is deleted. A younger file may belong to a snapshot that is

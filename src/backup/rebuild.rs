@@ -8,10 +8,10 @@ use everstep_base::rate_limit::Pacer;
 use everstep_raft::{Rebuild, StoppedNode};
 use everstep_storage::{StorageConfig, StoreError};
 use futures::future::BoxFuture;
-use futures::{stream, StreamExt, TryStreamExt};
+use futures::{StreamExt, TryStreamExt, stream};
 
 use super::checks::{is_misdescribed, read_file, read_segment};
-use super::objects::{file_path, SnapshotName};
+use super::objects::{SnapshotName, file_path};
 use super::{Storage, StoredCluster};
 
 /// Number of log segments, about 16 MiB each, that a restore reads ahead.

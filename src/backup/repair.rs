@@ -6,12 +6,12 @@
 use bytes::Bytes;
 use everstep_objectstore::Damaged;
 
+use super::StoredCluster;
 use super::catalog::read_progress;
 use super::checks::is_whole_segment;
 use super::copies::Copies;
 use super::log_copy::LogCopy;
-use super::objects::{Description, LogName, CLUSTER};
-use super::StoredCluster;
+use super::objects::{CLUSTER, Description, LogName};
 
 impl Copies {
     /// Refreshes the in-memory catalog from a new listing of the backup storage. Logs are copied meanwhile, because a

@@ -4,7 +4,7 @@
 //! The other nodes get their replicas from the restored node. If an object turns out to be damaged, the restore falls
 //! back to another snapshot that covers the same moment.
 
-use anyhow::{anyhow, bail, ensure, Context};
+use anyhow::{Context, anyhow, bail, ensure};
 use bytes::Bytes;
 use everstep_base::config::Config;
 use everstep_base::simulation::{self, Safeguard};
@@ -16,13 +16,13 @@ use proto::Message;
 use statemachine::access::RECOVERED;
 use statemachine::op::op::Kind;
 use statemachine::standby::{self, Begin, Primary};
-use statemachine::{op, state, tables, Format};
+use statemachine::{Format, op, state, tables};
 
 use super::catalog::only_one;
 use super::later_exports::{self, LaterExports};
 use super::rebuild::rebuild;
 use super::standby::claims::{Claims, Standbys};
-use super::{format_time, stored_clusters, Problem, Storage, StoredCluster};
+use super::{Problem, Storage, StoredCluster, format_time, stored_clusters};
 
 const UNTOLD: &str = "the standbys of this cluster cannot be told of the restore, so one could be promoted beside it. Restore with \
                       write access to the storage; or, for a drill or once all standbys are deleted, add --ignore-standbys";

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use anyhow::{anyhow, bail, ensure, Context};
+use anyhow::{Context, anyhow, bail, ensure};
 use bytes::Bytes;
 use everstep_storage::FileHash;
 use proto::everstep::backup::v1::{
-    copy_snapshot_request, snapshot_part, CopySnapshotRequest, Files, SnapshotPart, SnapshotStart,
+    CopySnapshotRequest, Files, SnapshotPart, SnapshotStart, copy_snapshot_request, snapshot_part,
 };
 use proto::everstep::peer::v1::{SnapshotFile, SnapshotManifest};
 use statemachine::split::FIRST_INDEX;
@@ -15,8 +15,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
 use super::copies::Copies;
-use super::objects::{encode_manifest, file_path, SnapshotName};
-use super::source::{in_time, Replica};
+use super::objects::{SnapshotName, encode_manifest, file_path};
+use super::source::{Replica, in_time};
 
 /// Reason why a snapshot was not copied.
 enum Failure {

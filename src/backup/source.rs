@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::future::Future;
 use std::time::Duration;
 
-use anyhow::{anyhow, bail, ensure, Context};
+use anyhow::{Context, anyhow, bail, ensure};
 use everstep_base::tls::{self, Connector};
 use everstep_cluster::{failover, splits};
 use everstep_raft::Origin;

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{ensure, Context};
+use anyhow::{Context, ensure};
 use everstep_base::{blocking, boxed, periodic};
 use everstep_cluster::{Server, Target};
 use everstep_raft::StoppedNode;
@@ -13,7 +13,7 @@ use statemachine::tables;
 use tokio::time::Instant;
 
 use super::restore::restore_shard;
-use super::{open_existing, Keys, StoredCluster};
+use super::{Keys, StoredCluster, open_existing};
 
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(300);

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use anyhow::{bail, Context};
+use anyhow::{Context, bail};
 
 use super::objects::{ShardObjects, SnapshotName};
 use super::rebuild::{in_scratch, install};
@@ -19,7 +19,9 @@ impl Copies {
             }
             if let Some(path) = damage(&self.storage, &cluster, base, scratch).await? {
                 let problem = Problem::Damaged { shard, path };
-                bail!("{problem}: a node has copied a damaged file. Upgrade the nodes one by one, which stops that one, and try again");
+                bail!(
+                    "{problem}: a node has copied a damaged file. Upgrade the nodes one by one, which stops that one, and try again"
+                );
             }
         }
         Ok(())

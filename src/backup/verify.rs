@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use anyhow::{bail, ensure, Context};
+use anyhow::{Context, bail, ensure};
 use everstep_base::{blocking, boxed};
 
-use super::checks::{read_segment, FileChecks};
+use super::checks::{FileChecks, read_segment};
 use super::objects::{ShardObjects, SnapshotName};
 use super::rebuild::{in_scratch, rebuild};
-use super::{unchecked, Problem, Storage, StoredCluster};
+use super::{Problem, Storage, StoredCluster, unchecked};
 
 /// Result of reading a cluster's backup.
 #[derive(Debug, Clone)]

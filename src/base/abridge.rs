@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use prost_reflect::{DynamicMessage, MapKey, Value};
-use proto::temporal::api::common::v1::Payload;
 use proto::Message;
+use proto::temporal::api::common::v1::Payload;
 use statemachine::text::truncate;
 
 use crate::proto_json;

@@ -3,16 +3,16 @@
 use std::path::PathBuf;
 
 use anyhow::{anyhow, ensure};
-use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::RootCertStore;
+use tokio_rustls::rustls::pki_types::ServerName;
 use tonic::metadata::AsciiMetadataValue;
-use tonic::service::interceptor::InterceptedService;
 use tonic::service::Interceptor;
+use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status};
 
 use crate::boxed;
-use crate::tls::{system_cas, trusted_cas, ClientTls, Connector, Files};
+use crate::tls::{ClientTls, Connector, Files, system_cas, trusted_cas};
 
 /// The `client-name` header of `everstep import` and `everstep export`.
 pub const MIGRATION_CLIENT: &str = "everstep-migration";

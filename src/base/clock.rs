@@ -108,7 +108,7 @@ fn moment() -> Instant {
 
 #[cfg(target_os = "linux")]
 fn time_asleep() -> Duration {
-    use rustix::time::{clock_gettime, ClockId};
+    use rustix::time::{ClockId, clock_gettime};
     let read = |clock| Duration::try_from(clock_gettime(clock)).unwrap_or_default();
     let awake = read(ClockId::Monotonic);
     read(ClockId::Boottime).saturating_sub(awake)
@@ -124,11 +124,7 @@ fn time_asleep() -> Duration {
 /// entries. Until this node's clock is trusted, the result is derived from the log entries alone.
 pub fn in_shard(known: i64) -> i64 {
     let now = now();
-    if known > 0 && !is_trusted() {
-        known
-    } else {
-        now.max(known)
-    }
+    if known > 0 && !is_trusted() { known } else { now.max(known) }
 }
 
 /// Returns whether this node's clock is trusted: it has been compared with a majority since startup, or `TRUST_AFTER`

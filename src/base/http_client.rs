@@ -19,7 +19,7 @@ use hyper_util::client::legacy::{self, Client};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use tokio::net::TcpStream;
 use tower::util::BoxCloneSyncService;
-use tower::{service_fn, BoxError, ServiceExt};
+use tower::{BoxError, ServiceExt, service_fn};
 
 use crate::tls;
 

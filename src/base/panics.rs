@@ -5,8 +5,8 @@ use std::panic::AssertUnwindSafe;
 
 use futures::FutureExt;
 use http::Response;
-use tonic::body::Body;
 use tonic::Status;
+use tonic::body::Body;
 
 /// Runs a handler and catches its panic. The panic's details go only to the log, because they may contain other users'
 /// data.

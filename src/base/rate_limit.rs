@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::time::{sleep_until, Instant};
+use tokio::time::{Instant, sleep_until};
 
 /// A point in time: an [`Instant`], or nanoseconds as matching counts them.
 pub trait Time: Copy + Ord {

@@ -8,12 +8,12 @@
 
 use std::borrow::Cow;
 
-use base64::prelude::{Engine, BASE64_URL_SAFE_NO_PAD};
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use bytes::Bytes;
 use hmac::{Hmac, KeyInit, Mac};
 use proto::Message;
 use sha2::Sha256;
-use statemachine::{op, tables, Reject};
+use statemachine::{Reject, op, tables};
 
 const VERSION: u8 = 1;
 const MAC_BYTES: usize = 16;

@@ -1,7 +1,7 @@
 //! One attempt to apply a job's operation to a target.
 
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use everstep_base::rate_limit::Pacer;
@@ -10,12 +10,12 @@ use everstep_reads::requests::{FindUnreachedRun, PlanReset, Read};
 use proto::everstep::batch::v1::{Start, Target as BatchTarget};
 use proto::temporal::api::workflowservice::v1::start_batch_operation_request::Operation;
 use statemachine::op::op::Kind;
-use statemachine::op::{answer, Op};
+use statemachine::op::{Op, answer};
 use statemachine::reject::code;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::{operation, Batches};
+use super::{Batches, operation};
 
 /// Timeout of the proposal for one target.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);

@@ -6,10 +6,10 @@
 //! the wrong number, so a deposed leader cannot overwrite its successor's progress.
 
 use std::collections::VecDeque;
-use std::future::{pending, Future};
+use std::future::{Future, pending};
 use std::pin::pin;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use everstep_base::rate_limit::Pacer;
@@ -20,14 +20,14 @@ use proto::everstep::batch::v1::{self as batch, Advance, Beginning, Job as Row, 
 use proto::temporal::api::enums::v1::BatchOperationState as State;
 use statemachine::batch::is_running;
 use statemachine::op::op::Kind;
-use statemachine::op::{answer, Op};
+use statemachine::op::{Op, answer};
 use statemachine::tables::{self, RunKey};
-use tokio::time::{sleep, sleep_until, Instant};
+use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
+use super::Batches;
 use super::attempt::{Outcome, Shared};
 use super::targets::{Page, ReadError};
-use super::Batches;
 
 /// Maximum number of targets in a page. The next page is read when less than a page of targets is waiting.
 const PAGE_MAX: usize = 100;

@@ -23,8 +23,8 @@ mod targets;
 mod throttle;
 
 use std::collections::HashMap;
-use std::sync::atomic::AtomicI64;
 use std::sync::Arc;
+use std::sync::atomic::AtomicI64;
 use std::time::Duration;
 
 use everstep_base::boxed;
@@ -37,7 +37,7 @@ use statemachine::tables::{RunKey, RunningBatch};
 pub use targets::{list, named, only_running, query};
 use throttle::Throttle;
 use tokio::sync::{Notify, Semaphore};
-use tokio::time::{interval, MissedTickBehavior};
+use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
 /// Maximum number of jobs of a shard that are processed at the same time, the oldest first.

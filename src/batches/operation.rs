@@ -3,16 +3,17 @@
 use proto::everstep::batch::v1::{Start, Target};
 use proto::everstep::standalone::v1 as standalone;
 use proto::temporal::api::batch::v1::{
-    batch_operation_reset_activities, batch_operation_unpause_activities, batch_operation_update_activity_options,
     BatchOperationResetActivities, BatchOperationUnpauseActivities, BatchOperationUpdateActivityOptions,
+    batch_operation_reset_activities, batch_operation_unpause_activities, batch_operation_update_activity_options,
 };
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::workflowservice::v1::start_batch_operation_request::Operation;
 use proto::temporal::api::workflowservice::v1::{
-    reset_activity_request, unpause_activity_request, update_activity_options_request, DeleteActivityExecutionRequest,
-    RequestCancelActivityExecutionRequest, RequestCancelWorkflowExecutionRequest, ResetActivityRequest,
-    SignalWorkflowExecutionRequest, TerminateActivityExecutionRequest, TerminateWorkflowExecutionRequest,
-    UnpauseActivityRequest, UpdateActivityOptionsRequest, UpdateWorkflowExecutionOptionsRequest,
+    DeleteActivityExecutionRequest, RequestCancelActivityExecutionRequest, RequestCancelWorkflowExecutionRequest,
+    ResetActivityRequest, SignalWorkflowExecutionRequest, TerminateActivityExecutionRequest,
+    TerminateWorkflowExecutionRequest, UnpauseActivityRequest, UpdateActivityOptionsRequest,
+    UpdateWorkflowExecutionOptionsRequest, reset_activity_request, unpause_activity_request,
+    update_activity_options_request,
 };
 use statemachine::op::op::Kind;
 use statemachine::op::{
@@ -140,11 +141,7 @@ fn on_activity(start: &Start, operation: Operation, request_id: String, target: 
 
 /// Returns the operation's own reason, or the job's reason if the operation has none.
 fn own_or(own: String, reason: String) -> String {
-    if own.is_empty() {
-        reason
-    } else {
-        own
-    }
+    if own.is_empty() { reason } else { own }
 }
 
 fn unpause(run: Option<WorkflowExecution>, operation: BatchOperationUnpauseActivities) -> UnpauseActivityRequest {

@@ -22,8 +22,8 @@ use everstep_reads::requests::{CountTargets, FindTargets, GetShard, ListKind, Re
 use futures::future::try_join_all;
 use proto::everstep::batch::v1::{Beginning, Start, Target as BatchTarget};
 use proto::temporal::api::common::v1::WorkflowExecution;
-use proto::temporal::api::workflowservice::v1::start_batch_operation_request::Operation;
 use proto::temporal::api::workflowservice::v1::StartBatchOperationRequest;
+use proto::temporal::api::workflowservice::v1::start_batch_operation_request::Operation;
 use statemachine::op::NamespaceMetadata;
 use statemachine::tables::{self, List, RunKey};
 use statemachine::{Fault, Rule};
@@ -199,11 +199,7 @@ impl Shared {
     }
 
     fn list_kind(&self) -> ListKind {
-        if self.is_for_activities() {
-            ListKind::Activities
-        } else {
-            ListKind::Workflows
-        }
+        if self.is_for_activities() { ListKind::Activities } else { ListKind::Workflows }
     }
 
     async fn search<S: Search>(&self, search: S) -> Result<S::Output, ReadError> {

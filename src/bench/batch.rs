@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{ensure, Context};
+use anyhow::{Context, ensure};
 use proto::temporal::api::batch::v1::BatchOperationSignal;
 use proto::temporal::api::enums::v1::BatchOperationState;
 use proto::temporal::api::workflowservice::v1::start_batch_operation_request::Operation;

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use anyhow::{anyhow, bail, Context};
+use anyhow::{Context, anyhow, bail};
 use everstep_base::client::{ApiChannel, ApiConnector};
-use proto::temporal::api::workflowservice::v1::workflow_service_client::WorkflowServiceClient;
 use proto::temporal::api::workflowservice::v1::DescribeNamespaceRequest;
+use proto::temporal::api::workflowservice::v1::workflow_service_client::WorkflowServiceClient;
 use tonic::codec::CompressionEncoding;
 use tonic::transport::Endpoint;
 

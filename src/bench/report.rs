@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use everstep_base::output::Output;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 use super::load::Load;
 use super::options::Options;

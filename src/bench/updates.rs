@@ -1,14 +1,14 @@
 //! Workflow updates in the benchmark: the client's request and the worker's response.
 
 use prost::Name;
+use proto::Message as _;
 use proto::temporal::api::command::v1::command::Attributes;
 use proto::temporal::api::command::v1::{Command, ProtocolMessageCommandAttributes};
 use proto::temporal::api::common::v1::{Payloads, WorkflowExecution};
 use proto::temporal::api::enums::v1::{CommandType, UpdateWorkflowExecutionLifecycleStage as Stage};
-use proto::temporal::api::protocol::v1::{message::SequencingId, Message};
-use proto::temporal::api::update::v1::{outcome, Acceptance, Input, Meta, Outcome, Request, Response, WaitPolicy};
+use proto::temporal::api::protocol::v1::{Message, message::SequencingId};
+use proto::temporal::api::update::v1::{Acceptance, Input, Meta, Outcome, Request, Response, WaitPolicy, outcome};
 use proto::temporal::api::workflowservice::v1::UpdateWorkflowExecutionRequest;
-use proto::Message as _;
 
 /// Accepts and completes an update. Appends both protocol messages to `messages`, and returns the commands that refer
 /// to them.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use prost_types::Timestamp;
-use proto::temporal::api::command::v1::{command::Attributes, Command};
+use proto::temporal::api::command::v1::{Command, command::Attributes};
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::enums::v1::TaskQueueKind;
 use proto::temporal::api::history::v1::HistoryEvent;

@@ -2,8 +2,8 @@
 
 use std::error::Error;
 use std::future::Future;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use everstep_base::client::{ApiChannel, ApiConnector};

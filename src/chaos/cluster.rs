@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use anyhow::{anyhow, bail, ensure, Context};
+use anyhow::{Context, anyhow, bail, ensure};
 use everstep_base::config::address::is_loopback;
 use everstep_base::config::location::region_of;
 use everstep_base::tls::Connector;
@@ -205,7 +205,7 @@ impl Cluster {
         loop {
             match self.drain(node_id, true).await {
                 Err(error) if Instant::now() > end => {
-                    return Err(error.context(format!("node {node_id} is still drained")))
+                    return Err(error.context(format!("node {node_id} is still drained")));
                 }
                 Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
                 Ok(()) => return Ok(()),

@@ -23,7 +23,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{ensure, Context};
+use anyhow::{Context, ensure};
 pub use calls::Site;
 use cluster::Cluster;
 use everstep_base::boxed;
@@ -35,9 +35,9 @@ pub use load::{Load, Record};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use report::{End, InjectedFault, Report, Verdict};
-use schedule::{Faults, Schedule, FAULT_INTERVAL_MIN};
+use schedule::{FAULT_INTERVAL_MIN, Faults, Schedule};
 use tokio_util::sync::CancellationToken;
-pub use verify::{all as verify, Violation};
+pub use verify::{Violation, all as verify};
 pub use worker::Worker;
 
 /// Time without faults at the beginning and at the end of the load.

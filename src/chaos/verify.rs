@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use proto::temporal::api::history::v1::{history_event::Attributes as Event, HistoryEvent};
+use proto::temporal::api::history::v1::{HistoryEvent, history_event::Attributes as Event};
 use proto::temporal::api::workflowservice::v1::GetWorkflowExecutionHistoryRequest;
 use tonic::Status;
 

@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proto::temporal::api::command::v1::{
-    command::Attributes, Command, CompleteWorkflowExecutionCommandAttributes, ScheduleActivityTaskCommandAttributes,
+    Command, CompleteWorkflowExecutionCommandAttributes, ScheduleActivityTaskCommandAttributes, command::Attributes,
 };
 use proto::temporal::api::common::v1::ActivityType;
 use proto::temporal::api::enums::v1::CommandType;
-use proto::temporal::api::history::v1::{history_event::Attributes as Event, HistoryEvent};
+use proto::temporal::api::history::v1::{HistoryEvent, history_event::Attributes as Event};
 use proto::temporal::api::workflowservice::v1::{
     PollActivityTaskQueueRequest, PollWorkflowTaskQueueRequest, RespondActivityTaskCompletedRequest,
     RespondWorkflowTaskCompletedRequest,
@@ -91,11 +91,7 @@ fn decide(history: &[HistoryEvent], site: &Site) -> Vec<Command> {
         }
         _ => false,
     });
-    if answered && done {
-        vec![complete()]
-    } else {
-        Vec::new()
-    }
+    if answered && done { vec![complete()] } else { Vec::new() }
 }
 
 fn schedule_activity(site: &Site) -> Command {

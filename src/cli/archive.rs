@@ -4,18 +4,18 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use anyhow::{bail, ensure, Context};
+use anyhow::{Context, bail, ensure};
 use chrono::{DateTime, NaiveDate};
-use clap::builder::NonEmptyStringValueParser;
 use clap::Subcommand;
+use clap::builder::NonEmptyStringValueParser;
 use everstep_backup::format_time;
 use everstep_base::client::ApiChannel;
 use everstep_base::output::Output;
 use serde_json::json;
 use statemachine::archive::archive_service_client::ArchiveServiceClient;
 use statemachine::archive::{
-    day_of, start_of, Backlog, EraseFromArchiveRequest, FlushArchiveRequest, PruneArchiveRequest, VerifyArchiveRequest,
-    VerifyArchiveResponse,
+    Backlog, EraseFromArchiveRequest, FlushArchiveRequest, PruneArchiveRequest, VerifyArchiveRequest,
+    VerifyArchiveResponse, day_of, start_of,
 };
 
 use super::confirm::Confirm;
@@ -253,8 +253,7 @@ impl Client {
         text.extend((repaired > 0).then(|| format!("Repaired {}.\n", counted(repaired, "file"))));
         text.extend((requeued > 0).then(|| format!("Uploaded {} of lost files again.\n", counted(requeued, "run"))));
         if has_new_key_object {
-            text +=
-                "Wrote the lost key object again, for the keys of the called node ONLY: add any other key again, and \
+            text += "Wrote the lost key object again, for the keys of the called node ONLY: add any other key again, and \
                      remove a retired one.\n";
         }
         let json = json!({

@@ -3,8 +3,8 @@
 
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
@@ -18,7 +18,7 @@ use everstep_cluster::{Router, Target};
 use everstep_node::Node;
 use futures::future::{join_all, try_join_all};
 use serde_json::json;
-use statemachine::op::{op::Kind, HeartbeatActivity, Op, TaskRef};
+use statemachine::op::{HeartbeatActivity, Op, TaskRef, op::Kind};
 use tokio_util::sync::CancellationToken;
 
 const WARM_UP: Duration = Duration::from_secs(1);

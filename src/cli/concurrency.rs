@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::ensure;
-use clap::builder::NonEmptyStringValueParser;
 use clap::Subcommand;
+use clap::builder::NonEmptyStringValueParser;
 use everstep_base::client::ApiChannel;
 use everstep_base::output::Output;
-use serde_json::{json, Map, Value};
+use serde_json::{Map, Value, json};
 use statemachine::concurrency::concurrency_service_client::ConcurrencyServiceClient;
 use statemachine::concurrency::{
-    limits, DescribeConcurrencyRequest, Execution, Limit, UpdateConcurrencyRequest, Usage, ACTIVITIES,
+    ACTIVITIES, DescribeConcurrencyRequest, Execution, Limit, UpdateConcurrencyRequest, Usage, limits,
 };
-use statemachine::time::{timestamp, SECOND};
+use statemachine::time::{SECOND, timestamp};
 
 use super::config::identity;
 use super::connection::Connection;

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use anyhow::{ensure, Context};
+use anyhow::{Context, ensure};
 use everstep_base::client::{ApiConnector, KeyFlag, TlsFlags};
+use proto::grpc::health::v1::HealthCheckRequest;
 use proto::grpc::health::v1::health_check_response::ServingStatus;
 use proto::grpc::health::v1::health_client::HealthClient;
-use proto::grpc::health::v1::HealthCheckRequest;
 use tonic::transport::Endpoint;
 
 const TIMEOUT: Duration = Duration::from_secs(3);

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use everstep_base::config::{duration, Config};
+use everstep_base::config::{Config, duration};
 use everstep_base::output::Output;
 use everstep_node::managed;
 use proto::everstep::lifecycle::v1::{InitRequest, Restore};

@@ -7,16 +7,16 @@ use std::time::Duration;
 use chrono::DateTime;
 use clap::Subcommand;
 use everstep_auth::ApiKey;
-use everstep_base::config::{duration, Permission};
+use everstep_base::config::{Permission, duration};
 use everstep_base::output::Output;
 use proto::everstep::admin::v1::admin_client::AdminClient;
 use proto::everstep::admin::v1::{CreateKeyRequest, ListKeysRequest, ListQuarantinedRequest, RevokeKeyRequest};
 use proto::everstep::key::v1::Key;
-use serde_json::{json, Value};
-use tonic::transport::Channel;
+use serde_json::{Value, json};
 use tonic::Code;
+use tonic::transport::Channel;
 
-use super::nodes::{refusal, Nodes};
+use super::nodes::{Nodes, refusal};
 use super::print;
 
 #[derive(clap::Args)]

@@ -1,14 +1,15 @@
 //! Command line: parses flags, loads the configuration, sets up logging and signals, then runs a node, the supervisor
 //! of `dev`, or a client of a running cluster. The server's own logic never belongs here.
 
+use std::ffi::OsStr;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Context;
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
-use everstep_base::output::{print, Output};
+use everstep_base::output::{Output, print};
 use everstep_base::version;
 use everstep_node as node;
 use serde_json::json;
@@ -144,14 +145,23 @@ enum Command {
     Version(Output),
 }
 
+/// Templates and compose files set the TLS variables to an empty string to mean "no TLS", so such a variable counts as unset.
+fn without_empty_tls_variables(command: clap::Command) -> clap::Command {
+    let is_empty = |name: &OsStr| {
+        name.to_string_lossy().starts_with("EVERSTEP_TLS_")
+            && std::env::var_os(name).is_some_and(|value| value.is_empty())
+    };
+    command
+        .mut_args(|arg| if arg.get_env().is_some_and(is_empty) { arg.env(None) } else { arg })
+        .mut_subcommands(without_empty_tls_variables)
+}
+
 pub fn main() -> ExitCode {
-    // Templates and compose files set the TLS variables to an empty string to mean "no TLS", so treat them as unset.
-    for (name, _) in std::env::vars_os().filter(|(_, value)| value.is_empty()) {
-        if name.to_string_lossy().starts_with("EVERSTEP_TLS_") {
-            std::env::remove_var(name);
-        }
-    }
-    let cli = Cli::parse();
+    let mut command = without_empty_tls_variables(Cli::command());
+    let parsed = Cli::from_arg_matches_mut(&mut command.get_matches_mut());
+    let cli = parsed.unwrap_or_else(|error| error.format(&mut command).exit());
+    // A server would keep it for ever.
+    drop(command);
     if cli.exit_on_stdin_eof {
         stop::on_stdin_eof(|| everstep_storage::fatal::exit(1));
     }
@@ -164,11 +174,7 @@ pub fn main() -> ExitCode {
         Ok(code) => code,
         Err(error) => {
             eprintln!("everstep: {error:#}");
-            if error.is::<node::Removed>() {
-                ExitCode::from(REMOVED)
-            } else {
-                ExitCode::FAILURE
-            }
+            if error.is::<node::Removed>() { ExitCode::from(REMOVED) } else { ExitCode::FAILURE }
         }
     }
 }
@@ -233,7 +239,9 @@ fn version(binary: &str) -> String {
         format!("temporal version {TEMPORAL_CLI} (Server {TEMPORAL_SERVER}, Everstep {own})")
     } else {
         let (commit, formats) = (version::commit(), version::own_formats());
-        format!("everstep version {own} (commit {commit}, data formats {formats}, behaves as Temporal Server {TEMPORAL_SERVER})")
+        format!(
+            "everstep version {own} (commit {commit}, data formats {formats}, behaves as Temporal Server {TEMPORAL_SERVER})"
+        )
     }
 }
 

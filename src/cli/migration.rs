@@ -8,7 +8,7 @@ use anyhow::Context;
 use clap::Subcommand;
 use everstep_base::client::{ApiConnector, KeyFlag, TlsFlags};
 use everstep_base::output::Output;
-use everstep_migration::{self as migration, Concessions, Direction, Migration, Report, Server, FINISH_RATE};
+use everstep_migration::{self as migration, Concessions, Direction, FINISH_RATE, Migration, Report, Server};
 
 use super::confirm::Confirm;
 

@@ -8,7 +8,7 @@ use proto::everstep::state::v1::NamespaceLimits;
 use serde_json::json;
 use setting::amount;
 
-use super::nodes::{refusal, Nodes};
+use super::nodes::{Nodes, refusal};
 
 #[derive(clap::Args)]
 pub(super) struct Args {

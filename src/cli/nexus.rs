@@ -7,7 +7,7 @@ use proto::everstep::nexus::v1::{AllowCallers, Endpoint};
 use serde_json::json;
 use statemachine::nexus::endpoint::{callers_text, name, target_text};
 
-use super::nodes::{refusal, Nodes};
+use super::nodes::{Nodes, refusal};
 use super::table::table;
 
 #[derive(clap::Args)]

@@ -1,6 +1,6 @@
 //! Flags that several commands share, and their effect on the configuration.
 
-use everstep_base::config::{dynamic, Config, LogFormat, NamespaceSeed, SearchAttributeKind};
+use everstep_base::config::{Config, LogFormat, NamespaceSeed, SearchAttributeKind, dynamic};
 use everstep_base::telemetry;
 use serde_json::Value;
 

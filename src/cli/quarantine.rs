@@ -6,18 +6,18 @@ use std::time::Duration;
 use anyhow::{anyhow, bail};
 use clap::Subcommand;
 use everstep_base::output::Output;
-use futures::{stream, StreamExt, TryStreamExt};
+use futures::{StreamExt, TryStreamExt, stream};
 use proto::everstep::admin::v1::admin_client::AdminClient;
 use proto::everstep::admin::v1::{ListQuarantinedRequest, Quarantined, ReleaseQuarantinedRequest};
 use proto::everstep::quarantine::v1::Release;
-use serde_json::{json, Value};
-use statemachine::quarantine::{describe, waiting_messages, Quarantine, Subject, SubjectKind};
-use tokio::time::{sleep, Instant};
+use serde_json::{Value, json};
+use statemachine::quarantine::{Quarantine, Subject, SubjectKind, describe, waiting_messages};
+use tokio::time::{Instant, sleep};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::confirm::Confirm;
-use super::nodes::{refusal, Nodes};
+use super::nodes::{Nodes, refusal};
 use super::table::table;
 
 /// How long to wait for releases to finish.

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Subcommand;
-use everstep_base::config::{duration, Bootstrap, Config};
+use everstep_base::config::{Bootstrap, Config, duration};
 use everstep_base::{telemetry, version};
 use everstep_node as node;
 use everstep_node::managed;

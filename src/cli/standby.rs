@@ -7,18 +7,18 @@ use std::time::Duration;
 
 use anyhow::Context;
 use clap::Subcommand;
-use everstep_backup::{self as backup, format_time, RestoreOptions, Storage};
-use everstep_base::config::{duration, Config};
+use everstep_backup::{self as backup, RestoreOptions, Storage, format_time};
+use everstep_base::config::{Config, duration};
 use everstep_base::output::Output;
-use everstep_cluster::{failover, ReadOnly};
+use everstep_cluster::{ReadOnly, failover};
 use proto::everstep::admin::v1::{ClusterStatusResponse, PromoteStandbyRequest, PromoteStandbyResponse};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use statemachine::standby::Stage;
 
-use super::backup::{with_progress, Stored};
+use super::backup::{Stored, with_progress};
 use super::cluster::UNHEALTHY;
 use super::confirm::Confirm;
-use super::nodes::{refusal, Nodes};
+use super::nodes::{Nodes, refusal};
 
 /// A promotion waits for as long as the standby gains on the storage.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
@@ -190,7 +190,9 @@ impl Promote {
         }
         text += match (is_complete, is_fenced) {
             (true, _) => "",
-            (false, true) if has_lease_ended => "The primary's lease has ended, so it accepts no more writes, unless it was restarted with `backup.break_lease` or another storage.\n",
+            (false, true) if has_lease_ended => {
+                "The primary's lease has ended, so it accepts no more writes, unless it was restarted with `backup.break_lease` or another storage.\n"
+            }
             (false, true) => {
                 "If the primary still runs, it seals itself once it reaches the storage that this standby followed.\n"
             }

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use anyhow::Context;
-use everstep_base::config::{address, at_home, Config};
+use everstep_base::config::{Config, address, at_home};
 
 use super::dev::{self, FrontPorts, Plan};
 use super::ignored::Ignored;

@@ -3,7 +3,7 @@
 use std::io::Write;
 
 use anyhow::Context;
-use tokio::signal::unix::{signal, SignalKind};
+use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
 /// Reaction to SIGHUP.
@@ -59,7 +59,7 @@ pub(super) fn on_stdin_eof(stop: impl FnOnce() + Send + 'static) {
 
 #[cfg(test)]
 mod tests {
-    use rustix::process::{getpid, kill_process, Signal};
+    use rustix::process::{Signal, getpid, kill_process};
 
     use super::*;
 

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use clap::Subcommand;
 use everstep_base::config::PeerTls;
 use everstep_base::output::Output;
-use everstep_base::tls::{date, CreatedFiles, Folder, Issued};
-use serde_json::{json, Value};
+use everstep_base::tls::{CreatedFiles, Folder, Issued, date};
+use serde_json::{Value, json};
 
 use super::table::table;
 

@@ -6,8 +6,8 @@ use std::sync::{Arc, Weak};
 
 use everstep_base::blocking;
 use everstep_raft::{Group, Groups, OpenError};
-use everstep_storage::identity::Note;
 use everstep_storage::StoreError;
+use everstep_storage::identity::Note;
 use parking_lot::Mutex;
 use proto::everstep::admin::v1::BackupStatus;
 use tokio::sync::watch;
@@ -18,7 +18,7 @@ use crate::health::links::Links;
 use crate::health::rollback::Uptimes;
 use crate::health::round_trips::RoundTrips;
 use crate::membership::{Founders, Past};
-use crate::quarantine::failed_entries::{decide_failed_entries, Undecided};
+use crate::quarantine::failed_entries::{Undecided, decide_failed_entries};
 use crate::routing::leader_hints::announce;
 use crate::routing::router::Diagnosis;
 use crate::tasks::Tasks;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use everstep_base::telemetry::traces;
 use everstep_raft::ProposeError;
-use futures::stream::BoxStream;
 use futures::StreamExt;
+use futures::stream::BoxStream;
 use proto::everstep::admin::v1 as admin;
 use proto::everstep::peer::v1 as peer;
 use proto::everstep::peer::v1::cluster_server::Cluster;

@@ -8,13 +8,13 @@ use std::time::Duration;
 use everstep_base::telemetry::exporter::replace_queues;
 use everstep_base::telemetry::tasks;
 use everstep_base::{blocking, boxed};
-use everstep_cluster::{now, Router, SYSTEM_SHARD};
+use everstep_cluster::{Router, SYSTEM_SHARD, now};
 use everstep_matching::Matching;
 use futures::StreamExt;
 use statemachine::deployment::version::task_queue_of;
 use statemachine::tables::ReadyKey;
 use statemachine::time::MINUTE;
-use statemachine::{concurrency, tables, Fault, Kv, QueueKey};
+use statemachine::{Fault, Kv, QueueKey, concurrency, tables};
 use tokio::time::sleep;
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(15);
@@ -154,7 +154,7 @@ fn set(queue: &Queue, waiting: Waiting) {
 #[cfg(test)]
 mod tests {
     use statemachine::tables::RunKey;
-    use statemachine::{state, MemoryKv, TaskType, Txn};
+    use statemachine::{MemoryKv, TaskType, Txn, state};
 
     use super::*;
 

@@ -4,17 +4,17 @@
 //! leader proposes a Tick. The leader reads the first row and sleeps until it is due. If an entry adds an earlier
 //! deadline meanwhile, the apply thread shortens the sleep through the [`Alarm`].
 
-use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use everstep_base::periodic;
 use everstep_cluster::Router;
-use statemachine::op::{answer, op, Op, Tick};
+use statemachine::op::{Op, Tick, answer, op};
 use statemachine::tables::DeadlineKey;
 use statemachine::time::MILLISECOND;
 use tokio::sync::Notify;
-use tokio::time::{sleep, sleep_until, Instant};
+use tokio::time::{Instant, sleep, sleep_until};
 
 /// Maximum number of deadlines fired by one Tick. Larger Ticks would delay the next log entry.
 const TICK_MAX: u32 = 256;

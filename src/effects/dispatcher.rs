@@ -10,15 +10,15 @@ use everstep_matching::{Matching, Started};
 use everstep_raft::EffectSink;
 use parking_lot::Mutex;
 use statemachine::op::ReservationAnswer;
-use statemachine::quarantine::{describe, Quarantine, Refusal};
+use statemachine::quarantine::{Quarantine, Refusal, describe};
 use statemachine::system::queue_config::key_of;
-use statemachine::{tables, Effect, QueueKey};
+use statemachine::{Effect, QueueKey, tables};
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
 
+use super::QueryRegistry;
 use super::ready_tasks::ready_task;
 use super::recover::{LedShard, ShardLeader};
-use super::QueryRegistry;
 
 /// Capacity of the channel that hands newly led shards to [`lead_shards`](super::lead_shards), which drains it without
 /// delay.

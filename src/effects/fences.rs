@@ -5,16 +5,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use everstep_base::blocking;
-use everstep_cluster::{Router, Target, SYSTEM_SHARD};
+use everstep_cluster::{Router, SYSTEM_SHARD, Target};
 use statemachine::concurrency::op::Kind;
-use statemachine::concurrency::{self, limits, queue_key, CopyTypes};
+use statemachine::concurrency::{self, CopyTypes, limits, queue_key};
 use statemachine::op::Op;
 use statemachine::system::queue_config::key_of;
-use statemachine::{tables, Fault, Kv, QueueKey, Rule};
+use statemachine::{Fault, Kv, QueueKey, Rule, tables};
 use tokio::time::Instant;
 
 use crate::limits::{CHECK_INTERVAL, RECHECK_DELAY};
-use crate::passes::{Interrupted, CALL_TIMEOUT};
+use crate::passes::{CALL_TIMEOUT, Interrupted};
 
 /// Returns the time until the next comparison.
 pub(crate) async fn copy_if_different(shard: u32, router: &Arc<Router>) -> Result<Duration, Interrupted> {

@@ -6,14 +6,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use everstep_cluster::{Router, Target, SYSTEM_SHARD};
-use statemachine::op::{op, DeleteNamespace};
+use everstep_cluster::{Router, SYSTEM_SHARD, Target};
+use statemachine::op::{DeleteNamespace, op};
 use statemachine::state::{Namespace, Sweep};
 use statemachine::system::namespace::is_deleted;
 use statemachine::system::sweep::{is_imported, lost_at};
 use statemachine::tables::{self, List, VisibleKey};
 use statemachine::{Fault, Kv, Rule};
-use tokio::time::{sleep, Instant};
+use tokio::time::{Instant, sleep};
 
 use super::sweep::{end_import, propose, sweep_shard};
 

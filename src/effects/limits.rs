@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use everstep_cluster::{Router, Target};
-use statemachine::op::{op, Op};
-use statemachine::settings::{copy_of, CLUSTER};
+use statemachine::op::{Op, op};
+use statemachine::settings::{CLUSTER, copy_of};
 use statemachine::tables;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::passes::{repeat, Interrupted, CALL_TIMEOUT};
+use crate::passes::{CALL_TIMEOUT, Interrupted, repeat};
 
 /// Interval between comparisons, in case an Effect was lost.
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(60);

@@ -18,10 +18,10 @@ use everstep_cluster::{Alarms, Router, Target};
 use futures::future::{BoxFuture, FutureExt};
 use futures::stream::{FuturesUnordered, StreamExt};
 use statemachine::op::deliver::Later;
-use statemachine::op::{answer, op, AckOutbox, Deliver, Op};
-use statemachine::{slot_of, split, state, tables, Fault, Rule, SLOTS};
-use tokio::sync::{watch, Notify};
-use tokio::time::{interval, sleep, Instant, MissedTickBehavior};
+use statemachine::op::{AckOutbox, Deliver, Op, answer, op};
+use statemachine::{Fault, Rule, SLOTS, slot_of, split, state, tables};
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 /// Maximum number of workflows to which messages are being delivered.
 const TARGETS_MAX: usize = 512;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use everstep_cluster::Router;
-use statemachine::op::{answer, op, MakePostings, Op};
-use statemachine::{tables, Rule};
+use statemachine::op::{MakePostings, Op, answer, op};
+use statemachine::{Rule, tables};
 use tokio::time::sleep;
 
 /// Number of rows indexed by one op.

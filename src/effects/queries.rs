@@ -11,8 +11,8 @@ use futures::future::{BoxFuture, FutureExt};
 use parking_lot::Mutex;
 use proto::everstep::peer::v1::RunRef;
 use proto::temporal::api::query::v1::WorkflowQuery;
-use statemachine::tables::{self, RunKey};
 use statemachine::Rule;
+use statemachine::tables::{self, RunKey};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 

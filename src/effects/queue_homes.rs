@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use everstep_cluster::tasks::Tasks;
 use everstep_cluster::{Alarms, Directory, Traffic};
-use everstep_matching::{send, Call, Matching, Reply, Topology};
+use everstep_matching::{Call, Matching, Reply, Topology, send};
 use futures::future::{BoxFuture, FutureExt};
 use parking_lot::RwLock;
 use statemachine::deployment::version::task_queue_of;

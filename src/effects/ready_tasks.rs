@@ -12,9 +12,9 @@ use proto::temporal::api::common::v1::Priority;
 use statemachine::concurrency::lane;
 use statemachine::op::TaskRef;
 use statemachine::tables::ReadyKey;
-use statemachine::{state, Fault, Kv, QueueKey};
+use statemachine::{Fault, Kv, QueueKey, state};
 use tokio::sync::mpsc;
-use tokio::time::{sleep, Instant};
+use tokio::time::{Instant, sleep};
 
 use super::LeaderContext;
 
@@ -131,11 +131,7 @@ pub(super) fn ready_task(queue: QueueKey, task: TaskRef, sticky: bool, priority:
 
 /// Returns the effective fairness weight: in the API, 0 stands for the default weight of 1.
 fn fairness_weight(weight: f32) -> f32 {
-    if weight > 0.0 {
-        weight
-    } else {
-        1.0
-    }
+    if weight > 0.0 { weight } else { 1.0 }
 }
 
 #[cfg(test)]

@@ -9,10 +9,10 @@ use everstep_cluster::tasks::Tasks;
 use everstep_cluster::{Alarms, Router, SYSTEM_SHARD};
 use everstep_matching::{Matching, Task};
 use futures::future::BoxFuture;
-use tokio::sync::{mpsc, watch, Notify};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::deadlines::{keep_deadlines, Alarm};
+use super::deadlines::{Alarm, keep_deadlines};
 use super::deployments::{check_drainage, copy_routing, reroute_tasks};
 use super::left_behind::{delete_left_behind, watch_left_behind};
 use super::outbound::send_due;

@@ -8,13 +8,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use everstep_cluster::{Directory, Reservations, Target, SYSTEM_SHARD};
+use everstep_cluster::{Directory, Reservations, SYSTEM_SHARD, Target};
 use everstep_matching::{Matching, Reservation, Started, Task};
 use proto::everstep::peer::v1::{RunRef, TaskHints};
 use statemachine::deployment::route::{self, Routes};
 use statemachine::deployment::version::task_queue_of;
 use statemachine::tables::{self, DeadlineKey, DeadlineKind, RunKey};
-use statemachine::{op, state, Fault, Format, Kv, QueueKey, Rule, TaskType};
+use statemachine::{Fault, Format, Kv, QueueKey, Rule, TaskType, op, state};
 
 /// Maximum number of due deadlines that are examined to reserve pollers for one Tick.
 const DUE_MAX: usize = 16;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use everstep_base::boxed;
-use everstep_cluster::{now, Consistency, Router, Target};
+use everstep_cluster::{Consistency, Router, Target, now};
 use everstep_matching::{Count, Counted, Matching, NotCounted};
 use everstep_reads::requests::{CountRunning, HeadTask, LaneHead, LimitedQueue, Running, ShardFence};
 use futures::future::join_all;

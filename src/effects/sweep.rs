@@ -6,15 +6,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use everstep_cluster::{now, Router, Target, SYSTEM_SHARD};
+use everstep_cluster::{Router, SYSTEM_SHARD, Target, now};
 use proto::everstep::migration::v1::{self as migration, Wake};
 use statemachine::archive::settings::for_shards;
-use statemachine::op::{answer, op, ChangeRetention, DropNamespace, EndSweep, NamespaceMetadata, Op, Resync};
+use statemachine::op::{ChangeRetention, DropNamespace, EndSweep, NamespaceMetadata, Op, Resync, answer, op};
 use statemachine::state::{Namespace, Sweep};
 use statemachine::system::sweep::{is_imported, needs_repeat, shards_left};
 use statemachine::tables;
 use tokio::sync::Notify;
-use tokio::time::{sleep, timeout, Instant};
+use tokio::time::{Instant, sleep, timeout};
 
 /// Number of runs changed by one op. Deletions have smaller pages, as a run may have a long history.
 const RETENTION_PAGE: u32 = 256;

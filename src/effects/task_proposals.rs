@@ -11,9 +11,9 @@ use everstep_cluster::{Router, Target};
 use everstep_matching::{Task, TaskKey};
 use parking_lot::Mutex;
 use proto::everstep::peer::v1::QueryTask;
-use statemachine::op::{op, NamespaceMetadata, Op, ResetSticky, ReturnTask, TaskRef, UnqueueTask};
+use statemachine::op::{NamespaceMetadata, Op, ResetSticky, ReturnTask, TaskRef, UnqueueTask, op};
 use tokio::sync::mpsc;
-use tokio::time::{sleep, Instant};
+use tokio::time::{Instant, sleep};
 
 /// Capacity of the channel to [`TaskProposer::run`], which drains it without waiting for proposals to commit.
 pub const TASK_REQUESTS_MAX: usize = 16_384;

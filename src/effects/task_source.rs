@@ -10,7 +10,7 @@ use everstep_raft::ReadView;
 use futures::future::{BoxFuture, FutureExt};
 use proto::everstep::peer::v1::QueryTask;
 use statemachine::op::TaskRef;
-use statemachine::tables::{id_bytes, ReadyKey, RunKey};
+use statemachine::tables::{ReadyKey, RunKey, id_bytes};
 use statemachine::workflow::{run, task};
 use statemachine::{Fault, QueueKey};
 use tokio::sync::mpsc;

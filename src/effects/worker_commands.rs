@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use everstep_base::token::{TokenKind, Tokens};
-use futures::{stream, StreamExt};
-use proto::temporal::api::common::v1::Payload;
-use proto::temporal::api::nexus::v1::{request, Request, StartOperationRequest};
-use proto::temporal::api::nexusservices::workerservice::v1::ExecuteCommandsRequest;
-use proto::temporal::api::worker::v1::{worker_command, CancelActivityCommand, WorkerCommand};
+use futures::{StreamExt, stream};
 use proto::Message;
+use proto::temporal::api::common::v1::Payload;
+use proto::temporal::api::nexus::v1::{Request, StartOperationRequest, request};
+use proto::temporal::api::nexusservices::workerservice::v1::ExecuteCommandsRequest;
+use proto::temporal::api::worker::v1::{CancelActivityCommand, WorkerCommand, worker_command};
 use statemachine::op::TaskRef;
 use statemachine::{QueueKey, TaskType};
 use tokio::sync::mpsc;

@@ -7,7 +7,7 @@ use super::backlog::Page;
 use super::core::{Core, SHARE_MIN};
 use super::messages::{Delivery, Offered, QueueHome, Reason};
 use super::queue::{Listing, Queue};
-use super::types::{span, LaneKey, Task};
+use super::types::{LaneKey, Task, span};
 
 /// Minimum interval between the backlog reloads that are triggered by dispatching a task that was already deleted, ns.
 const RELOAD_INTERVAL_MIN: i64 = span::SECOND / 10;

@@ -11,7 +11,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use statemachine::{op, QueueKey, TaskType};
+use statemachine::{QueueKey, TaskType, op};
 
 use super::concurrency::Concurrency;
 use super::messages::{Delivery, Output, Poll, PollSource, Polled, PollerId, QueueHome};
@@ -21,7 +21,7 @@ use super::queue::{Listing, Queue};
 use super::rate_limits::{Buckets, Settings};
 use super::reservations::{Holder, Reserved};
 use super::stranded::HeldElsewhere;
-use super::types::{span, Exhausted, LaneKey, Limits, Place, Task};
+use super::types::{Exhausted, LaneKey, Limits, Place, Task, span};
 
 /// Number of tasks, and of lanes, that each queue may keep in memory even when the node's buffer is full, so that large
 /// backlogs in other queues cannot stall it.
@@ -288,11 +288,7 @@ impl Core {
     /// Returns how many tasks one backlog may keep in memory: only a few once the node's buffer is full.
     pub(super) fn tasks_max(&self) -> usize {
         let tasks = self.limits.buffered_per_queue;
-        if self.buffered < self.limits.buffered {
-            tasks
-        } else {
-            tasks.min(SHARE_MIN)
-        }
+        if self.buffered < self.limits.buffered { tasks } else { tasks.min(SHARE_MIN) }
     }
 
     /// Returns whether backlogs may add lanes. Lanes may fill twice the buffer that tasks may: a task that is left in

@@ -9,7 +9,7 @@ pub use proto::everstep::peer::v1::describe_queue_response::{Level as QueueLevel
 use statemachine::{QueueKey, TaskType};
 use tokio::time::timeout;
 
-use super::calls::{Call, Reply, CALL_TIMEOUT};
+use super::calls::{CALL_TIMEOUT, Call, Reply};
 use super::core::Core;
 use super::service::Matching;
 use super::types::DEFAULT_PRIORITY;

@@ -13,11 +13,11 @@ use std::time::Duration;
 
 use proto::everstep::peer::v1 as peer;
 use statemachine::{QueueKey, Rule};
-use tokio::sync::{oneshot, Notify};
-use tokio::time::{sleep, timeout, Instant};
+use tokio::sync::{Notify, oneshot};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::calls::{Call, Reply, CALL_TIMEOUT};
+use super::calls::{CALL_TIMEOUT, Call, Reply};
 use super::messages::{Delivery, Poll, PollerId, QueueHome, Reason};
 use super::offers::Outgoing;
 use super::prefetch::Demand;

@@ -66,11 +66,11 @@ mod wire;
 mod workers;
 
 pub use backlog::Page;
-pub use calls::{send, Call, Reply, MESSAGE_BYTES_MAX};
+pub use calls::{Call, MESSAGE_BYTES_MAX, Reply, send};
 pub use concurrency::{Count, Counted, NotCounted};
 pub use describe::{LastPoll, Levels, PollerInfo, QueueInfo, QueueLevel};
 pub use peer::PeerService;
-pub use query::{QueryAnswer, QueryError, QueryRequest, QUERY_WINDOW};
+pub use query::{QUERY_WINDOW, QueryAnswer, QueryError, QueryRequest};
 pub use rate_limits::RATE_UNLIMITED;
 pub use service::{HomeMoves, Matching, PollResult};
 pub use task_guards::{UndeliveredTask, UnstartedTask};

@@ -1,7 +1,7 @@
 //! Inputs and outputs of the matching core.
 
 use proto::everstep::peer::v1::QueryTask;
-use statemachine::{op, QueueKey};
+use statemachine::{QueueKey, op};
 
 use super::backlog::Page;
 use super::types::{Started, Task};

@@ -8,7 +8,7 @@ use statemachine::QueueKey;
 
 use super::backlog::Backlog;
 use super::core::Core;
-use super::types::{span, Task};
+use super::types::{Task, span};
 
 /// Bounds on how much younger than the backlog's oldest task an overtaking task may be, ns. Within these bounds, the
 /// allowance is half the time that the oldest task has waited.

@@ -8,10 +8,10 @@ use std::collections::VecDeque;
 
 use statemachine::{QueueKey, TaskType};
 
+use super::LaneKey;
 use super::core::Core;
 use super::messages::{Delivery, PollerId};
-use super::types::{span, Task};
-use super::LaneKey;
+use super::types::{Task, span};
 
 /// A queue is busy while its polls arrive at most this far apart, ns.
 const BUSY_INTERVAL: i64 = span::SECOND / 4;

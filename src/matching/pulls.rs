@@ -7,7 +7,7 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::backlog::Page;
-use super::calls::{Call, Reply, CALL_TIMEOUT};
+use super::calls::{CALL_TIMEOUT, Call, Reply};
 use super::messages::{QueueHome, Reason};
 use super::service::Matching;
 use super::topology::Lanes;

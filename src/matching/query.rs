@@ -12,12 +12,12 @@ use proto::temporal::api::nexus::v1::Request as NexusRequest;
 use proto::temporal::api::workflowservice::v1::RespondQueryTaskCompletedRequest;
 use statemachine::{QueueKey, Rule};
 use tokio::sync::oneshot;
-use tokio::time::{sleep, sleep_until, timeout, timeout_at, Instant};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::calls::{Call, Reply};
 use super::messages::{Offered, Reason};
 use super::service::Matching;
-use super::types::{span, Exhausted, Task};
+use super::types::{Exhausted, Task, span};
 
 /// The worker's answer to a query.
 pub type QueryAnswer = RespondQueryTaskCompletedRequest;

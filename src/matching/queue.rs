@@ -12,7 +12,7 @@ use super::prefetch::Prefetch;
 use super::rate_limits::RateLimits;
 use super::rate_meter::PriorityRates;
 use super::recent_tasks::RecentTasks;
-use super::types::{span, LaneKey, Place, Started, Task, DEFAULT_PRIORITY};
+use super::types::{DEFAULT_PRIORITY, LaneKey, Place, Started, Task, span};
 
 /// A worker is advised to add pollers if tasks wait longer than this, ns.
 const POLLERS_WANTED_AFTER: i64 = span::SECOND / 5;

@@ -3,7 +3,7 @@
 
 use std::collections::{HashMap, VecDeque};
 
-use super::types::{span, TaskKey};
+use super::types::{TaskKey, span};
 
 /// Maximum number of tasks remembered. A repeated offer of a forgotten task costs one rejected `StartTask`.
 const TASKS_MAX: usize = 32_768;

@@ -19,7 +19,7 @@
 //! the log, but no worker has it. If no other poll can take it, the shell proposes `ReturnTask`, so that the task does
 //! not have to wait for its timeout.
 
-use statemachine::{op, QueueKey, TaskType};
+use statemachine::{QueueKey, TaskType, op};
 
 use super::core::Core;
 use super::expected_polls::same_worker;

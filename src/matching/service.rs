@@ -2,19 +2,19 @@
 //! outputs, but makes no matching decisions itself.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use everstep_base::{boxed, periodic};
 use futures::future::join_all;
 use parking_lot::Mutex;
 use proto::everstep::peer::v1 as peer;
+use statemachine::QueueKey;
 use statemachine::op::TaskRef;
 use statemachine::state::QueueConfig;
-use statemachine::QueueKey;
 use tokio::runtime::Handle;
-use tokio::sync::{oneshot, watch, Notify};
+use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -26,7 +26,7 @@ use super::offers::SendQueues;
 use super::query::Queries;
 use super::task_guards::UnstartedTask;
 use super::topology::{TaskSource, Topology};
-use super::types::{span, Exhausted, Limits, PollRequest, Reservation, Started, Task};
+use super::types::{Exhausted, Limits, PollRequest, Reservation, Started, Task, span};
 use super::wire;
 use super::workers::Workers;
 

@@ -13,7 +13,7 @@ use statemachine::op::TaskRef;
 
 use super::calls::{Call, Reply};
 use super::service::Matching;
-use super::types::{span, Started};
+use super::types::{Started, span};
 use super::wire;
 
 /// How long a replica remembers a task that another process started for an expected poll, ns: long enough for the hold

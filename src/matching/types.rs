@@ -6,7 +6,7 @@ use proto::everstep::peer::v1::QueryTask;
 use proto::temporal::api::query::v1::WorkflowQuery;
 use statemachine::tables::RunKey;
 use statemachine::time::nanos_of_timestamp;
-use statemachine::{op, QueueKey};
+use statemachine::{QueueKey, op};
 use tokio::time::Instant;
 
 /// Temporal's default `priority_key`. Priority 1 is served first, 5 last.

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use anyhow::{ensure, Context};
-use statemachine::archive::{settings, FlushArchiveRequest};
+use anyhow::{Context, ensure};
+use statemachine::archive::{FlushArchiveRequest, settings};
 use tokio::time::Instant;
 
 use crate::Migration;

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use proto::temporal::api::enums::v1::{EventType, PendingActivityState, TimeoutType};
-use proto::temporal::api::failure::v1::failure::FailureInfo;
 use proto::temporal::api::failure::v1::Failure;
-use proto::temporal::api::history::v1::history_event::Attributes;
+use proto::temporal::api::failure::v1::failure::FailureInfo;
 use proto::temporal::api::history::v1::HistoryEvent;
+use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::workflow::v1::PendingActivityInfo;
 use statemachine::state::Activity;
-use statemachine::time::{nanos_or_zero, SECOND};
+use statemachine::time::{SECOND, nanos_or_zero};
 
 use crate::runs::Described;
 use crate::time_of;

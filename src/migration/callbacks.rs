@@ -1,9 +1,9 @@
 //! Finds the completion callbacks that are still to be delivered: by the target if their execution is open, and by the
 //! source if it has closed.
 
-use proto::everstep::migration::v1::{standalone::Kind as Rows, Standalone};
-use proto::temporal::api::common::v1::callback::Variant;
+use proto::everstep::migration::v1::{Standalone, standalone::Kind as Rows};
 use proto::temporal::api::common::v1::Callback;
+use proto::temporal::api::common::v1::callback::Variant;
 use proto::temporal::api::enums::v1::CallbackState;
 
 /// Returns whether the server is trying to deliver the callback.

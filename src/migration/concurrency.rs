@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use everstep_base::client::MIGRATION_CLIENT;
-use statemachine::concurrency::{DescribeConcurrencyRequest, Limit, UpdateConcurrencyRequest, ACTIVITIES};
+use statemachine::concurrency::{ACTIVITIES, DescribeConcurrencyRequest, Limit, UpdateConcurrencyRequest};
 
 use crate::server::Failed;
 use crate::settings::refusal;

@@ -4,13 +4,13 @@
 //! deadline, which a command that takes over from an interrupted one waits out (`turn`).
 
 use std::future::Future;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use futures::future::{try_join_all, BoxFuture};
 use futures::FutureExt;
+use futures::future::{BoxFuture, try_join_all};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 use tonic::Status;

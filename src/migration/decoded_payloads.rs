@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use base64::prelude::{Engine, BASE64_STANDARD};
-use serde_json::value::{to_raw_value, RawValue};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use serde_json::value::{RawValue, to_raw_value};
 
 /// How the names of encodings begin. In an encoded payload they are in base64.
 const ENCODINGS: [&str; 2] = ["json/", "binary/"];

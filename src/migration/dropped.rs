@@ -2,16 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use everstep_base::config::live::Key;
 use everstep_base::config::Config;
+use everstep_base::config::live::Key;
 use futures::{StreamExt, TryStreamExt};
 use proto::temporal::api::workflowservice::v1 as api;
-use statemachine::archive::{settings, Root};
+use statemachine::archive::{Root, settings};
 
 use crate::report::Problem;
 use crate::server::Failed;
 use crate::workers::Queues;
-use crate::{runs, Migration, Report, Server};
+use crate::{Migration, Report, Server, runs};
 
 pub async fn report(
     migration: &Migration,

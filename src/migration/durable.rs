@@ -5,11 +5,11 @@
 use std::time::Duration;
 
 use anyhow::bail;
-use tokio::time::{sleep, Instant};
+use tokio::time::{Instant, sleep};
 
 use crate::server::Server;
 use crate::to_everstep::SEALING_TIME;
-use crate::{messages, Concessions};
+use crate::{Concessions, messages};
 
 /// How long a node or a backup may take to catch up, as after a restart.
 const PATIENCE: Duration = Duration::from_secs(30);

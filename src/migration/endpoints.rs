@@ -1,14 +1,14 @@
 //! Compares and copies Nexus endpoints. Their names belong to a whole cluster, so the target may use one already.
 
 use proto::temporal::api::enums::v1::TaskQueueType;
-use proto::temporal::api::nexus::v1::{endpoint_target::Variant, EndpointSpec};
+use proto::temporal::api::nexus::v1::{EndpointSpec, endpoint_target::Variant};
 use proto::temporal::api::operatorservice::v1 as operator;
 use statemachine::Rule;
 
+use super::Migration;
 use super::report::{Problem, Report};
 use super::server::{Failed, Server};
 use super::settings::{describe_queue, refusal};
-use super::Migration;
 
 const KIND: &str = "Nexus endpoint";
 

@@ -3,8 +3,8 @@
 use proto::temporal::api::common::v1::{SearchAttributes, WorkflowExecution};
 use proto::temporal::api::enums::v1::{EventType, TimeoutType, WorkflowTaskFailedCause};
 use proto::temporal::api::failure::v1::failure::FailureInfo;
-use proto::temporal::api::history::v1::history_event::Attributes as A;
 use proto::temporal::api::history::v1::HistoryEvent;
+use proto::temporal::api::history::v1::history_event::Attributes as A;
 use statemachine::workflow::close::SERVER_IDENTITY;
 
 use super::time_of;

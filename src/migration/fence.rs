@@ -6,20 +6,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use anyhow::{ensure, Context};
+use anyhow::{Context, ensure};
 use everstep_base::client::MIGRATION_CLIENT;
 use futures::{StreamExt, TryStreamExt};
 use proto::temporal::api::enums::v1::TaskQueueType;
 use proto::temporal::api::taskqueue::v1::{RateLimit, RateLimitConfig};
-use proto::temporal::api::workflowservice::v1::update_task_queue_config_request::RateLimitUpdate;
 use proto::temporal::api::workflowservice::v1::UpdateTaskQueueConfigRequest;
-use tokio::time::{sleep, Instant};
+use proto::temporal::api::workflowservice::v1::update_task_queue_config_request::RateLimitUpdate;
+use tokio::time::{Instant, sleep};
 
 use crate::condition::Condition;
 use crate::records::Records;
 use crate::server::Failed;
 use crate::version::Version;
-use crate::{late, owner, runs, settings, Server};
+use crate::{Server, late, owner, runs, settings};
 
 /// Each is a JSON array of task queues.
 const RECORDS: Records = Records("everstep-fenced-task-queues");
@@ -35,7 +35,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const SPREADING_TIME: Duration = Duration::from_secs(1);
 
 #[derive(Debug, thiserror::Error)]
-#[error("Temporal has accepted a limit for the task queue {0:?}, but does not show it: look at that limit, and run the command again")]
+#[error(
+    "Temporal has accepted a limit for the task queue {0:?}, but does not show it: look at that limit, and run the command again"
+)]
 pub struct NotShown(String);
 
 /// Fails if it is known beforehand that these queues cannot be closed.

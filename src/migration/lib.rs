@@ -48,7 +48,7 @@ mod workers;
 
 use std::sync::Arc;
 
-use anyhow::{bail, ensure, Context};
+use anyhow::{Context, bail, ensure};
 use everstep_base::boxed;
 use proto::temporal::api::workflowservice::v1::DescribeNamespaceResponse;
 use statemachine::state::migration::Stage;

@@ -1,11 +1,11 @@
 //! Holds a run against the limits of the target that apply to its next steps. A source with raised limits has runs that the
 //! target could store, but would then terminate or keep from going on.
 
+use proto::Message;
 use proto::temporal::api::common::v1::{Memo, SearchAttributes};
 use proto::temporal::api::enums::v1::EventType;
-use proto::temporal::api::history::v1::history_event::Attributes as A;
 use proto::temporal::api::history::v1::HistoryEvent;
-use proto::Message;
+use proto::temporal::api::history::v1::history_event::Attributes as A;
 use statemachine::limits::Limits;
 
 use crate::runs::Described;

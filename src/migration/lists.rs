@@ -8,9 +8,9 @@ use proto::temporal::api::filter::v1::{StartTimeFilter, WorkflowTypeFilter};
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use proto::temporal::api::workflowservice::v1 as api;
 use proto::temporal::api::workflowservice::v1::list_closed_workflow_executions_request::Filters;
-use statemachine::time::{timestamp, DAY};
+use statemachine::time::{DAY, timestamp};
 
-use crate::server::{Failed, Server, LIST_PAGE};
+use crate::server::{Failed, LIST_PAGE, Server};
 use crate::{now, rfc3339};
 
 const RUNNING: &str = "ExecutionStatus = 'Running'";

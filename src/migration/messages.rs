@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use anyhow::{bail, ensure};
 use proto::everstep::migration_service::v1::WaitingMessages;
-use statemachine::quarantine::{describe, Subject};
-use tokio::time::{sleep, Instant};
+use statemachine::quarantine::{Subject, describe};
+use tokio::time::{Instant, sleep};
 
 use crate::report::{Problem, Report};
 use crate::server::Server;

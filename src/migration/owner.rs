@@ -6,15 +6,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::{ensure, Context};
-use proto::everstep::migration::v1::{op::Kind, Seal};
+use anyhow::{Context, ensure};
+use proto::everstep::migration::v1::{Seal, op::Kind};
 use proto::temporal::api::namespace::v1::UpdateNamespaceInfo;
 use proto::temporal::api::workflowservice::v1::UpdateNamespaceRequest;
 use statemachine::state::migration::Stage;
 
 use super::condition::Condition;
 use super::server::{Failed, Server};
-use super::{fence, outage, Migration};
+use super::{Migration, fence, outage};
 
 /// Prefix of the keys that migrations write into the data of Temporal's namespaces.
 pub const KEY_PREFIX: &str = "everstep-";

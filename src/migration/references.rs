@@ -11,7 +11,7 @@ use proto::temporal::api::history::v1::HistoryEvent;
 use crate::report::Problem;
 use crate::runs::{self, Described};
 use crate::server::Failed;
-use crate::{events, time_of, Report, Server};
+use crate::{Report, Server, events, time_of};
 
 /// Returns the words that limit a step's result to what it can have seen of the source, and notes what it cannot.
 pub fn covered(source: &Server, report: &mut Report) -> &'static str {
@@ -128,7 +128,10 @@ impl References {
                     }
                     (Ok(None), None) => self.add(&named),
                     (Ok(None), Some(parent)) => {
-                        let reason = format!("it waits for the child {:?}, which {source} does not have; the target would report that child as terminated", named.workflow_id);
+                        let reason = format!(
+                            "it waits for the child {:?}, which {source} does not have; the target would report that child as terminated",
+                            named.workflow_id
+                        );
                         report.problem_once(Problem::of_run(&parent, reason));
                     }
                     (Err(failed), _) => report.problem_once(Problem::of_run(&named, failed)),

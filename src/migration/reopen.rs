@@ -1,22 +1,21 @@
 //! Lets a source serve again after a move is given up: takes back what `finish` has done, and names what that has cost.
 
-use anyhow::{ensure, Context};
-use proto::everstep::migration::v1::{op::Kind, Unseal};
+use anyhow::{Context, ensure};
+use proto::everstep::migration::v1::{Unseal, op::Kind};
 use tokio::time::Instant;
 
 use crate::condition::{Condition, EXPIRY};
 use crate::outage::{self, Outage};
 use crate::owner::{
-    all_data, data, has_begun_elsewhere, is_cut_for, put_data, successor, while_successor, CUT_KEY, KEY_PREFIX,
-    SUCCESSOR_KEY,
+    CUT_KEY, KEY_PREFIX, SUCCESSOR_KEY, all_data, data, has_begun_elsewhere, is_cut_for, put_data, successor,
+    while_successor,
 };
 use crate::schedules::{self, Paused, Wait};
 use crate::server::Server;
 use crate::turn::{self, Turn};
 use crate::{fence, late, uncertain};
 
-const UNRECORDED: &str =
-    "not checked: `finish` may have paused more schedules than it could record, so one that Temporal's visibility store has lost \
+const UNRECORDED: &str = "not checked: `finish` may have paused more schedules than it could record, so one that Temporal's visibility store has lost \
      stays paused";
 
 /// Lets a source serve again after a `finish` for the copy `own` that did not hand the namespace over. If the source has

@@ -3,6 +3,7 @@
 use std::future::Future;
 
 use futures::{Stream, StreamExt, TryStreamExt};
+use proto::Message;
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::enums::v1::{PendingWorkflowTaskState, WorkflowExecutionStatus as Status};
 use proto::temporal::api::history::v1::history_event::Attributes;
@@ -11,7 +12,6 @@ use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use proto::temporal::api::workflowservice::v1::{
     DescribeWorkflowExecutionRequest, DescribeWorkflowExecutionResponse, GetWorkflowExecutionHistoryRequest,
 };
-use proto::Message;
 use statemachine::callback::is_done;
 use tokio::sync::{Semaphore, SemaphorePermit};
 

@@ -18,7 +18,7 @@ use tonic::Code;
 
 use super::report::{Problem, Report};
 use super::server::{Failed, Server};
-use super::{fence, Migration};
+use super::{Migration, fence};
 
 /// Maximum number of task queues and of search attributes that are remembered. Some SDKs make a queue for each worker.
 const NAMES_MAX: usize = 10_000;

@@ -23,7 +23,7 @@ use tonic::Code;
 use super::activities::Activities;
 use super::late::MayArrive;
 use super::server::{Failed, Server};
-use super::{fence, now, runs, settings, time_of, Concessions, Report};
+use super::{Concessions, Report, fence, now, runs, settings, time_of};
 
 /// Longest time between two polls of an idle worker.
 pub const POLL_INTERVAL_MAX: i64 = 72 * SECOND;

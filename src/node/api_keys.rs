@@ -7,10 +7,10 @@ use bytes::Bytes;
 use everstep_auth::{Authenticator, KeyStore};
 use everstep_base::config::Config;
 use everstep_cluster::tasks::Tasks;
-use everstep_cluster::{Router, Target, SYSTEM_SHARD};
+use everstep_cluster::{Router, SYSTEM_SHARD, Target};
 use proto::everstep::key::v1::Key;
 use statemachine::tables;
-use tokio::time::{sleep, Instant};
+use tokio::time::{Instant, sleep};
 use tonic::async_trait;
 
 const READ_TIMEOUT: Duration = Duration::from_secs(4);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use everstep_base::config::Config;
-use everstep_base::tls::{keep_current, Connector, Section, ServerTls};
+use everstep_base::tls::{Connector, Section, ServerTls, keep_current};
 use everstep_cluster::tasks::Tasks;
 
 /// TLS settings for the node's listeners and for its connections to other nodes.

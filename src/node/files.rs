@@ -2,7 +2,7 @@
 //! would stop the node, so connections get fixed shares and can never use up the databases' share.
 
 use anyhow::ensure;
-use rustix::process::{getrlimit, setrlimit, Resource, Rlimit};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// Lowest open-file limit with which a node starts. It is the default on many systems.
 const FILES_MIN: u64 = 1024;

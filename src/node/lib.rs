@@ -20,7 +20,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{anyhow, Context};
+use anyhow::{Context, anyhow};
 use everstep_api::{self as api, ApiParts, Frontend};
 use everstep_archive::Archive;
 use everstep_auth::LoginProvider;
@@ -35,13 +35,13 @@ use everstep_batches::Batches;
 use everstep_cluster::lifecycle::Phase;
 use everstep_cluster::tasks::{Fatal, Tasks};
 use everstep_cluster::{
-    balance, bootstrap, drain, lifecycle, AdminService, Bootstrap, BootstrapError, Directory, Namespaces, NodeMetadata,
-    Peers, Router, RouterOptions, Server, SYSTEM_SHARD,
+    AdminService, Bootstrap, BootstrapError, Directory, Namespaces, NodeMetadata, Peers, Router, RouterOptions,
+    SYSTEM_SHARD, Server, balance, bootstrap, drain, lifecycle,
 };
 use everstep_effects::{
-    count_running_tasks, lead_shards, report_backlogs, CallbackSender, DispatcherParts, EffectDispatcher,
-    LeaderContext, NexusSender, PollerReservations, QueryRegistry, QueueHomes, ReadyTaskSource, TaskProposer,
-    LEADERSHIPS_MAX, TASK_REQUESTS_MAX,
+    CallbackSender, DispatcherParts, EffectDispatcher, LEADERSHIPS_MAX, LeaderContext, NexusSender, PollerReservations,
+    QueryRegistry, QueueHomes, ReadyTaskSource, TASK_REQUESTS_MAX, TaskProposer, count_running_tasks, lead_shards,
+    report_backlogs,
 };
 use everstep_matching::{self as matching, Matching};
 use everstep_raft::{Groups, Identity, RaftOptions};
@@ -104,11 +104,7 @@ pub struct Removed(String);
 fn name_removal(error: anyhow::Error) -> anyhow::Error {
     let is_removed = matches!(error.downcast_ref(), Some(Fatal::Removed(_)))
         || matches!(error.downcast_ref(), Some(BootstrapError::Removed(_)));
-    if is_removed {
-        Removed(error.to_string()).into()
-    } else {
-        error
-    }
+    if is_removed { Removed(error.to_string()).into() } else { error }
 }
 
 /// A running node.

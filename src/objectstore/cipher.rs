@@ -20,10 +20,10 @@ use aead_stream::aead::{self, AeadCore, AeadInOut, TagPosition};
 use aead_stream::{NewStream, StreamBE32, StreamPrimitive};
 use anyhow::{anyhow, ensure};
 use bytes::Bytes;
-use ring::aead::{Aad, LessSafeKey, Nonce, UnboundKey, AES_256_GCM};
-use ring::digest::{digest, SHA256};
+use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
+use ring::digest::{SHA256, digest};
 
-use super::keys::{derive, random, Key, KeyId, KEY_ID_BYTES};
+use super::keys::{KEY_ID_BYTES, Key, KeyId, derive, random};
 
 const MAGIC: &[u8; 8] = b"EVSTENC1";
 const SALT_BYTES: usize = 32;

@@ -14,12 +14,12 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use anyhow::{bail, Context};
+use anyhow::{Context, bail};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::cipher::{Header, HEADER_BYTES};
-use super::key_object::{KeyObject, FOLDER};
+use super::cipher::{HEADER_BYTES, Header};
+use super::key_object::{FOLDER, KeyObject};
 use super::keys::{Key, KeyId, Keys};
 use super::{KeyError, RawStorage};
 

@@ -4,13 +4,13 @@
 use std::time::Duration;
 
 use everstep_base::http_client::{self, HttpClientError};
-use futures::{stream, StreamExt, TryStreamExt};
+use futures::{StreamExt, TryStreamExt, stream};
 use http_body_util::{BodyExt, StreamBody};
+use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody, HttpResponse, HttpResponseBody,
     HttpService,
 };
-use object_store::ClientOptions;
 use tokio::time::timeout;
 
 const SILENCE_MAX: Duration = Duration::from_secs(30);
@@ -60,11 +60,7 @@ fn silence() -> HttpError {
 }
 
 fn kind(error: &HttpClientError) -> HttpErrorKind {
-    if error.is_connect() {
-        HttpErrorKind::Connect
-    } else {
-        HttpErrorKind::Interrupted
-    }
+    if error.is_connect() { HttpErrorKind::Connect } else { HttpErrorKind::Interrupted }
 }
 
 #[cfg(test)]
@@ -72,8 +68,8 @@ mod tests {
     use std::io::{BufRead, BufReader, Write};
     use std::net::TcpListener;
 
-    use object_store::aws::AmazonS3Builder;
     use object_store::ObjectStore;
+    use object_store::aws::AmazonS3Builder;
 
     use super::*;
 

@@ -6,11 +6,11 @@
 use std::collections::BTreeMap;
 
 use anyhow::{bail, ensure};
-use ring::digest::{digest, SHA256};
+use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
 use super::keys::{Key, KeyId, Keys};
-use super::{cipher, KeyError, RawStorage};
+use super::{KeyError, RawStorage, cipher};
 
 pub(super) const FOLDER: &str = "everstep-keys";
 const FORMAT: u32 = 1;

@@ -8,12 +8,12 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::sync::Arc;
 
-use anyhow::{anyhow, bail, ensure, Context};
+use anyhow::{Context, anyhow, bail, ensure};
 use base64::Engine;
 use everstep_base::config::at_home;
 use everstep_base::config::file::decode;
 use fs_err::os::unix::fs::OpenOptionsExt;
-use ring::hkdf::{Salt, HKDF_SHA256};
+use ring::hkdf::{HKDF_SHA256, Salt};
 use ring::rand::{SecureRandom, SystemRandom};
 
 use super::KeyError;

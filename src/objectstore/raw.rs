@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use anyhow::{anyhow, bail, ensure, Context};
+use anyhow::{Context, anyhow, bail, ensure};
 use bytes::Bytes;
 use chrono::{DateTime, TimeDelta, Utc};
 use everstep_base::blocking;
@@ -461,13 +461,14 @@ mod tests {
 
     #[test]
     fn an_overloaded_bucket_is_not_taken_for_one_that_is_gone() {
-        assert!(explain(object_store::Error::Generic { store: "S3", source: "<Code>SlowDown</Code>".into() })
-            .is::<Inconclusive>());
-        assert!(!explain(object_store::Error::NotFound {
-            path: "a".into(),
-            source: "<Code>NoSuchBucket</Code>".into()
-        })
-        .is::<Inconclusive>());
+        assert!(
+            explain(object_store::Error::Generic { store: "S3", source: "<Code>SlowDown</Code>".into() })
+                .is::<Inconclusive>()
+        );
+        assert!(
+            !explain(object_store::Error::NotFound { path: "a".into(), source: "<Code>NoSuchBucket</Code>".into() })
+                .is::<Inconclusive>()
+        );
     }
 
     #[test]

@@ -4,10 +4,10 @@
 //! of the caller's keys must open the version that it creates. So whatever is interrupted or runs at once, the newest
 //! version is one that its writer could open.
 
-use anyhow::{bail, ensure, Context};
+use anyhow::{Context, bail, ensure};
 
-use super::key_object::{self, KeyObject, ATTEMPTS_MAX};
-use super::keys::{Key, KeyId, KEYS_MAX};
+use super::key_object::{self, ATTEMPTS_MAX, KeyObject};
+use super::keys::{KEYS_MAX, Key, KeyId};
 use super::{KeyError, Storage};
 
 impl Storage {

@@ -8,16 +8,16 @@ use std::sync::Arc;
 use anyhow::{bail, ensure};
 use bytes::Bytes;
 use everstep_base::{blocking, boxed};
-use futures::stream::{self, BoxStream, StreamExt};
 use futures::TryFutureExt;
-use object_store::path::Path;
+use futures::stream::{self, BoxStream, StreamExt};
 use object_store::ObjectStore;
+use object_store::path::Path;
 
-use super::cipher::{self, Cipher, Encryptor, Header, HEADER_BYTES};
-use super::guard::{has_plain_data, Guard};
+use super::cipher::{self, Cipher, Encryptor, HEADER_BYTES, Header};
+use super::guard::{Guard, has_plain_data};
 use super::key_object::FOLDER;
 use super::keys::{Key, Keys};
-use super::raw::{RawUpload, OBJECT_BYTES_MAX, PARTS_MAX, PART_BYTES};
+use super::raw::{OBJECT_BYTES_MAX, PART_BYTES, PARTS_MAX, RawUpload};
 use super::{Damaged, KeyError, Object, RawStorage};
 
 /// Encrypting more than this takes too long for a thread that runs async tasks.

@@ -8,8 +8,8 @@
 //! every term, which differs if a node with an old disk image has won the same term twice.
 
 use bytes::Bytes;
-use proto::everstep::admin::v1::{AppliedHash, AppliedHashes};
 use proto::Message;
+use proto::everstep::admin::v1::{AppliedHash, AppliedHashes};
 use statemachine::op::Proposal;
 
 use crate::storage::{LogEntry, LogId, Meta};

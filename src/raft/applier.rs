@@ -9,27 +9,27 @@
 //! decoded needs no agreement: every replica rejects it alike.
 
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use openraft::storage::{ApplyResponder, EntryResponder};
 use openraft::EntryPayload;
+use openraft::storage::{ApplyResponder, EntryResponder};
 use parking_lot::Mutex;
 use proto::Message;
 use statemachine::budget::Cost;
 use statemachine::quarantine::{About, Refusal};
-use statemachine::{op, tables, Effect, Fault, Outcome, Txn};
+use statemachine::{Effect, Fault, Outcome, Txn, op, tables};
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::binary::{op_name, Binary, Cause};
+use super::binary::{Binary, Cause, op_name};
 use super::failed_entry::Stage;
 use super::recent_rows::{CurrentRows, RecentRows};
 use super::shard_time::ShardTime;
 use super::types::{Command, RaftEntry, RaftStoredMembership, Response, TypeConfig};
-use super::{applied_hash, codec, failing_deadlines, metric, EffectSink};
-use crate::storage::{blocking, fatal, LogId, Meta, StateStore, StoreError};
+use super::{EffectSink, applied_hash, codec, failing_deadlines, metric};
+use crate::storage::{LogId, Meta, StateStore, StoreError, blocking, fatal};
 
 /// Maximum entries and bytes that are written to the state store in one batch.
 const BATCH_ENTRIES_MAX: usize = 1024;

@@ -6,8 +6,8 @@
 
 use std::panic::AssertUnwindSafe;
 
-use statemachine::quarantine::{Subject, REASON_BYTES_MAX};
-use statemachine::{op, op_metadata, text, Fault, Outcome, Txn};
+use statemachine::quarantine::{REASON_BYTES_MAX, Subject};
+use statemachine::{Fault, Outcome, Txn, op, op_metadata, text};
 
 const VARIABLE: &str = "EVERSTEP_PLANTED_PANICS";
 

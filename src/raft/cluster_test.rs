@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use proto::Message;
-use statemachine::{op, Format};
+use statemachine::{Format, op};
 
-use super::test_kit::{proposal, Cluster, Node, SHARD, TEST_TIMEOUT};
+use super::test_kit::{Cluster, Node, SHARD, TEST_TIMEOUT, proposal};
 use super::{ChangeError, Command, ProposeError, RaftConfig, Work};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use openraft::impls::{leader_id_adv::LeaderId, EmptyNode};
 use openraft::EntryPayload;
-use proto::everstep::peer::v1 as peer;
+use openraft::impls::{EmptyNode, leader_id_adv::LeaderId};
 use proto::Message;
+use proto::everstep::peer::v1 as peer;
 
 use super::types::{Command, RaftEntry, RaftLogId, RaftMembership, RaftStoredMembership, RaftVote};
 use crate::storage::{LogEntry, LogId, StoreError, Vote};

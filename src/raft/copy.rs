@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use everstep_base::boxed;
 use proto::everstep::peer::v1::Entry;
 
-use super::{codec, Group, LogHold};
-use crate::storage::{blocking, Checkpoint, StoreError};
+use super::{Group, LogHold, codec};
+use crate::storage::{Checkpoint, StoreError, blocking};
 
 /// Time allowed for making a snapshot.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use proto::Message;
-use statemachine::{op, Effect, Format, Kv};
+use statemachine::{Effect, Format, Kv, op};
 
 use super::test_kit::proposal;
 use super::{EffectSink, Group, Groups, Identity, PeerDirectory, RaftConfig, RaftOptions, Work};
-use crate::storage::{failpoint, fatal, LogId, Resources, StateStore, StorageConfig};
+use crate::storage::{LogId, Resources, StateStore, StorageConfig, failpoint, fatal};
 
 const CHILD: &str = "EVERSTEP_CRASH_TEST_DIRECTORY";
 const SHARDS: [u32; 2] = [0, 1];

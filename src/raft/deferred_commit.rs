@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use openraft::raft::AppendEntriesRequest;
 use openraft::EntryPayload;
+use openraft::raft::AppendEntriesRequest;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 

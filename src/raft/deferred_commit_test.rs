@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use openraft::EntryPayload;
 use proto::Message;
-use statemachine::{op, Format};
+use statemachine::{Format, op};
 use tokio::time::advance;
 
-use super::deferred_commit::{DeferredCommit, Request, BATCH_BYTES_MAX, BATCH_TIME_MAX};
-use super::test_kit::{applies, proposal, until, Cluster};
+use super::deferred_commit::{BATCH_BYTES_MAX, BATCH_TIME_MAX, DeferredCommit, Request};
+use super::test_kit::{Cluster, applies, proposal, until};
 use super::types::{Command, RaftEntry, RaftLogId, RaftVote};
-use super::{codec, Group, RaftConfig};
+use super::{Group, RaftConfig, codec};
 use crate::storage::LogId;
 
 fn id(index: u64) -> RaftLogId {

@@ -4,8 +4,8 @@
 //! leader with another history. openraft would follow it: the rows would mix both histories, or a snapshot would replace
 //! the only copy of acknowledged writes. So each of a leader's messages is checked before openraft sees it.
 
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use everstep_base::blocking;
 use everstep_base::simulation::{self, Safeguard};
@@ -14,9 +14,9 @@ use proto::everstep::admin::v1::AppliedHash;
 use proto::everstep::peer::v1::SnapshotManifest;
 
 use super::applied_hash::{self, exclude_each_other};
-use super::truncation::{Truncation, BYTES_MAX};
+use super::truncation::{BYTES_MAX, Truncation};
 use super::types::{RaftVote, TypeConfig};
-use super::{codec, Group, Groups};
+use super::{Group, Groups, codec};
 use crate::storage::{LogId, LogStore, ShardLog};
 
 impl Group {

@@ -15,17 +15,17 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use openraft::EntryPayload;
-use prost::encoding::{decode_key, skip_field, DecodeContext};
+use prost::encoding::{DecodeContext, decode_key, skip_field};
 use proto::Message;
 use statemachine::op;
 use statemachine::quarantine::Refusal;
-use tokio::sync::{oneshot, watch, Mutex};
+use tokio::sync::{Mutex, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::network::Recipients;

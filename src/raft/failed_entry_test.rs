@@ -7,7 +7,7 @@ use proto::Message;
 use statemachine::{op, tables};
 use tokio::time::timeout;
 
-use super::test_kit::{proposal, until, Cluster, TEST_TIMEOUT};
+use super::test_kit::{Cluster, TEST_TIMEOUT, proposal, until};
 use super::{FailedEntry, Group, ProposeError, RaftConfig, Stage};
 
 /// Returns an op that causes a Fault in the state machine: a reset without a namespace, which the server never

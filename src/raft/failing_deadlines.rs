@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 
 use openraft::EntryPayload;
 use proto::Message;
-use statemachine::op::{op::Kind, Op, Proposal, Tick};
+use statemachine::op::{Op, Proposal, Tick, op::Kind};
 use statemachine::quarantine::{FailedDeadline, Refusal};
 use statemachine::tables::{self, DeadlineKey};
-use statemachine::{shard_row_for, Fault, Kv, Txn};
+use statemachine::{Fault, Kv, Txn, shard_row_for};
 
 use super::binary::{Binary, Cause};
 use super::types::RaftEntry;
@@ -88,7 +88,7 @@ fn try_first(binary: &Binary, rows: &dyn Kv, proposal: &Proposal) -> Result<Opti
 #[cfg(test)]
 mod tests {
     use statemachine::quarantine::Subject;
-    use statemachine::testing::{harness::Mode, script, Harness};
+    use statemachine::testing::{Harness, harness::Mode, script};
     use statemachine::time::SECOND;
 
     use super::*;

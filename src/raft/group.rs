@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 use std::future::Future;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -15,7 +15,7 @@ use openraft::impls::{EmptyNode, ProgressResponder};
 use openraft::raft::ClientWriteResponse;
 use openraft::{ChangeMembers, ReadPolicy};
 use proto::everstep::admin::v1::AppliedHash;
-use statemachine::{op, Format};
+use statemachine::{Format, op};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -30,7 +30,7 @@ use super::shard_time::ShardTime;
 use super::transfer::SlowVoters;
 use super::types::{Command, LeaderId, RaftHandle, RaftVote, TypeConfig, Written};
 use super::{
-    codec, metric, ChangeError, GroupStatus, LogHold, OutboundRequests, ProposeError, RaftConfig, ReadError, ReadView,
+    ChangeError, GroupStatus, LogHold, OutboundRequests, ProposeError, RaftConfig, ReadError, ReadView, codec, metric,
 };
 use crate::storage::{DiskWatch, LogId, LogWatermark, ShardLog, StateStore, Work};
 

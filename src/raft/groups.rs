@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::{Duration, Instant};
 
 use everstep_base::boxed;
@@ -25,17 +25,17 @@ use super::leadership::LeadershipWatcher;
 use super::log::Log;
 use super::log_repair::repair;
 use super::machine::Machine;
-use super::network::{Factory, Peers, Recipients, MESSAGE_BYTES_MAX};
+use super::network::{Factory, MESSAGE_BYTES_MAX, Peers, Recipients};
 use super::recover::Replica;
 use super::shard_time::ShardTime;
 use super::types::RaftHandle;
 use super::{
-    group, heartbeats, maintenance, purge, reclaim, server, waiting_leader, Binary, EffectSink, Group, Identity,
-    Leadership, LogHoldOptions, OpenError, PeerDirectory, RaftConfig, RaftOptions, ReadView,
+    Binary, EffectSink, Group, Identity, Leadership, LogHoldOptions, OpenError, PeerDirectory, RaftConfig, RaftOptions,
+    ReadView, group, heartbeats, maintenance, purge, reclaim, server, waiting_leader,
 };
 use crate::storage::{
-    blocking, inherited, DiskState, DiskWatch, LogId, LogStore, LogWatermark, Resources, ShardLog, StateStore,
-    StoreError,
+    DiskState, DiskWatch, LogId, LogStore, LogWatermark, Resources, ShardLog, StateStore, StoreError, blocking,
+    inherited,
 };
 
 /// This node's groups, and the resources that they share: the log store, connections to peers, caches and the disk's free space.

@@ -7,16 +7,16 @@
 //! heartbeats. openraft has such a check too, but acts as soon as the lease ends, so that a single late response would
 //! cause an election.
 
-use std::sync::atomic::Ordering;
 use std::sync::Weak;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tokio::time::{interval_at, Instant, MissedTickBehavior};
+use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
 use super::network::Factory;
 use super::transfer::call_election;
 use super::types::RaftVote;
-use super::{status, Group};
+use super::{Group, status};
 
 /// Length of a leader's heartbeat pause after it loses its quorum, in multiples of `raft.election_max`: enough for two
 /// elections. If no other node wins, the leader resumes its heartbeats for the same length of time.

@@ -4,8 +4,8 @@ use std::sync::atomic::Ordering;
 
 use tokio::time::sleep;
 
-use super::test_kit::{until, Cluster};
-use super::{codec, RaftConfig};
+use super::test_kit::{Cluster, until};
+use super::{RaftConfig, codec};
 
 /// A deposed leader that receives no responses keeps sending heartbeats.
 #[tokio::test(flavor = "multi_thread")]

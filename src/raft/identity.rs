@@ -6,15 +6,15 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 use tokio::time::Instant;
+use tonic::Status;
 use tonic::metadata::errors::InvalidMetadataValue;
 use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
-use tonic::Status;
 
 /// gRPC metadata keys of a peer RPC: the cluster's name, the calling node, the target node, and the cluster's origin.
 pub const CLUSTER: &str = "everstep-cluster";

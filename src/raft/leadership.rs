@@ -1,14 +1,14 @@
 //! Watches a group for changes of leadership and publishes them on this node.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use openraft::async_runtime::watch::WatchReceiver;
 use openraft::ServerState;
+use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::watch;
 
 use super::types::{RaftHandle, TypeConfig};
-use super::{metric, EffectSink, Leadership};
+use super::{EffectSink, Leadership, metric};
 use crate::storage::LogId;
 
 /// A task that publishes one group's leadership changes to this node's watchers and its `EffectSink`.

@@ -10,7 +10,7 @@ use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::{stream, Stream};
+use futures::{Stream, stream};
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader};
 use tokio::sync::{oneshot, watch};
@@ -18,7 +18,7 @@ use tokio::sync::{oneshot, watch};
 use super::codec;
 use super::truncation::Truncation;
 use super::types::{RaftEntry, RaftLogId, RaftVote, TypeConfig};
-use crate::storage::{blocking, Done, LogEntry, ShardLog, StoreError};
+use crate::storage::{Done, LogEntry, ShardLog, StoreError, blocking};
 
 /// Maximum bytes of entries that are read at once for applying.
 const APPLY_PAGE_BYTES: usize = 4 << 20;

@@ -15,7 +15,7 @@ use super::codec;
 use super::failed_entry::FailedEntries;
 use super::log::Log;
 use super::types::{RaftLogId, RaftStoredMembership, TypeConfig};
-use crate::storage::{blocking, fatal, Checkpoint, StateStore, StoreError};
+use crate::storage::{Checkpoint, StateStore, StoreError, blocking, fatal};
 
 type Meta = openraft::alias::SnapshotMetaOf<TypeConfig>;
 type Snapshot = openraft::alias::SnapshotOf<TypeConfig, Arc<Checkpoint>>;

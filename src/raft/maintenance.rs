@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 
-use super::{metric, purge, Group, GroupStatus, Groups};
+use super::{Group, GroupStatus, Groups, metric, purge};
 use crate::periodic;
-use crate::storage::{self, blocking, fatal, DiskState, StorageConfig};
+use crate::storage::{self, DiskState, StorageConfig, blocking, fatal};
 
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 /// Rounds between two extra snapshots while disk space is short. A snapshot keeps table files alive that have been compacted since, so

@@ -1,19 +1,19 @@
 //! Tests the Raft server and its connections: a node accepts only RPCs that are meant for it and come from its own
 //! cluster, limits what peers can send, and survives lost responses.
 
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use futures::{stream, StreamExt};
+use futures::{StreamExt, stream};
 use proto::everstep::peer::v1::raft_client::RaftClient;
 use proto::everstep::peer::v1::{self as peer, append_reply, control_reply, control_request, snapshot_chunk};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request};
 
-use super::identity::{CLUSTER, FROM, TO};
-use super::test_kit::{until, Cluster, SHARD, TEST_TIMEOUT};
 use super::RaftConfig;
+use super::identity::{CLUSTER, FROM, TO};
+use super::test_kit::{Cluster, SHARD, TEST_TIMEOUT, until};
 use crate::storage::test_disk::TestDisk;
 
 /// A shard that is not started anywhere.

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::time::{timeout, Instant};
+use tokio::time::{Instant, timeout};
 
 const PAUSE_WAIT: Duration = Duration::from_secs(3);
 const SLOW_AFTER: Duration = Duration::from_secs(1);

@@ -1,8 +1,8 @@
 //! Tests a node whose machine loses power: everything it had acknowledged is there after a restart, whatever was being flushed or purged.
 
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use openraft::storage::RaftLogStorage;
@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use super::codec;
 use super::crash_test::{check, leads, open};
 use super::log::Log;
-use super::test_kit::{proposal, SHARD, TEST_TIMEOUT};
+use super::test_kit::{SHARD, TEST_TIMEOUT, proposal};
 use super::{Group, GroupStatus, Groups};
 use crate::storage::test_disk::TestDisk;
 use crate::storage::{LogStore, Resources, StorageConfig, Vote};

@@ -4,7 +4,7 @@
 use std::sync::atomic::Ordering;
 
 use super::{Group, LogHoldOptions};
-use crate::storage::{blocking, DiskState};
+use crate::storage::{DiskState, blocking};
 
 /// Log bytes kept below a snapshot for followers that were briefly away. `log_entries_kept` is the other limit.
 const LOG_BYTES_KEPT: u64 = 256 << 20;

@@ -1,13 +1,13 @@
 //! Rebuilds a node's replicas from a backup: installs a snapshot of each shard and applies the log entries after it, as a follower does.
 
-use std::sync::atomic::AtomicBool;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use openraft::EntryPayload;
-use proto::everstep::peer::v1 as peer;
 use proto::Message;
+use proto::everstep::peer::v1 as peer;
 use statemachine::tables::{self, ShardRow};
-use statemachine::{op, shard_row_for, Effect};
+use statemachine::{Effect, op, shard_row_for};
 use tokio::sync::watch;
 
 use super::applier::{Batch, Context, Failure};
@@ -16,7 +16,7 @@ use super::recent_rows::RecentRows;
 use super::recover::only_voter;
 use super::shard_time::ShardTime;
 use super::types::{Command, RaftEntry, RaftMembership};
-use super::{codec, Binary, EffectSink, ReadView, Replica, StoppedNode};
+use super::{Binary, EffectSink, ReadView, Replica, StoppedNode, codec};
 use crate::storage::{Checkpoint, LogId, ShardLog, SnapshotReceiver, StateStore, StoreError};
 
 const REPLAY_BYTES_MAX: usize = 4 << 20;

@@ -10,7 +10,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use super::maintenance::jitter;
-use super::{purge, Group, Groups};
+use super::{Group, Groups, purge};
 use crate::periodic;
 use crate::storage::blocking;
 

@@ -5,9 +5,9 @@ use std::path::Path;
 use bytes::Bytes;
 use statemachine::tables::Table;
 
-use super::reclaim::Reclaimer;
-use super::test_kit::{until, Cluster};
 use super::RaftConfig;
+use super::reclaim::Reclaimer;
+use super::test_kit::{Cluster, until};
 
 const MIB: u64 = 1 << 20;
 

@@ -3,17 +3,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::{mpsc, Arc};
+use std::sync::{Arc, mpsc};
 
-use openraft::impls::EmptyNode;
 use openraft::EntryPayload;
+use openraft::impls::EmptyNode;
 
 use super::log_repair::repair;
 use super::types::{Command, RaftEntry, RaftMembership, RaftStoredMembership};
-use super::{codec, ReadView};
+use super::{ReadView, codec};
 use crate::storage::{
-    Done, LogId, LogStore, LogWatermark, ReplicaDirectory, Resources, ShardLog, StateStore, StorageConfig, StoreError,
-    Vote, FIRST_ENTRY,
+    Done, FIRST_ENTRY, LogId, LogStore, LogWatermark, ReplicaDirectory, Resources, ShardLog, StateStore, StorageConfig,
+    StoreError, Vote,
 };
 
 pub const LOG_READ_BYTES: usize = 4 << 20;

@@ -2,9 +2,9 @@
 
 use statemachine::Format;
 
-use super::test_kit::{proposal, Cluster, SHARD};
+use super::test_kit::{Cluster, SHARD, proposal};
 use super::types::Command;
-use super::{codec, RaftConfig, StoppedNode};
+use super::{RaftConfig, StoppedNode, codec};
 use crate::storage::StorageConfig;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

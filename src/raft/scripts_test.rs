@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use statemachine::op::Proposal;
 use statemachine::testing::harness::Mode;
-use statemachine::testing::{script, Harness};
+use statemachine::testing::{Harness, script};
 use statemachine::{Kv, MemoryKv, Txn};
 
 use crate::storage::{LogId, Resources, StateStore, StorageConfig};

@@ -15,8 +15,8 @@ use tonic::{Request, Response, Status, Streaming};
 use super::flow_control::window;
 use super::removal::is_before_tombstone;
 use super::types::TypeConfig;
-use super::{codec, early_election, machine, metric, Group, Groups};
-use crate::storage::{blocking, DiskState, StoreError};
+use super::{Group, Groups, codec, early_election, machine, metric};
+use crate::storage::{DiskState, StoreError, blocking};
 
 /// Maximum number of one peer's control messages that are handled concurrently.
 const CONTROL_MAX: usize = 1024;

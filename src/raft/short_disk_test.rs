@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use statemachine::Format;
 
-use super::test_kit::{proposal, Cluster, Node, TEST_TIMEOUT};
+use super::test_kit::{Cluster, Node, TEST_TIMEOUT, proposal};
 use super::{Command, ProposeError, RaftConfig, Work};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::test_kit::{proposal, until, Cluster};
 use super::RaftConfig;
+use super::test_kit::{Cluster, proposal, until};
 
 /// Time for a node to act on what it has received.
 const STEP: Duration = Duration::from_millis(50);

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use futures::FutureExt;
 
-use super::test_kit::{proposal, until, Cluster, TEST_TIMEOUT};
+use super::test_kit::{Cluster, TEST_TIMEOUT, proposal, until};
 use super::{RaftConfig, ReadError};
 use crate::storage::test_disk::TestDisk;
 

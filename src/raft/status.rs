@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use openraft::async_runtime::watch::WatchReceiver;
 use openraft::Instant;
+use openraft::async_runtime::watch::WatchReceiver;
 
 use super::{FailedEntry, Group};
 

@@ -1,19 +1,19 @@
 //! Runs openraft's own test suite for storage implementations on ours.
 
-use std::sync::atomic::AtomicBool;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
-use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::StorageError;
+use openraft::testing::log::{StoreBuilder, Suite};
 use statemachine::Effect;
 
+use super::EffectSink;
 use super::applier::{Applier, Context};
 use super::failed_entry::FailedEntries;
 use super::log::Log;
 use super::machine::Machine;
 use super::shard_time::ShardTime;
 use super::types::TypeConfig;
-use super::EffectSink;
 use crate::storage::{LogStore, Resources, StateStore, StorageConfig};
 
 struct Nobody;

@@ -3,17 +3,17 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::{FutureExt, TryStreamExt};
 use parking_lot::Mutex;
-use proto::temporal::api::workflowservice::v1::RegisterNamespaceRequest;
 use proto::Message;
+use proto::temporal::api::workflowservice::v1::RegisterNamespaceRequest;
 use sha2::{Digest, Sha256};
-use statemachine::{op, Effect};
+use statemachine::{Effect, op};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};

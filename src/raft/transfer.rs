@@ -13,7 +13,7 @@ use openraft::network::RPCOption;
 use openraft::raft::TransferLeaderRequest;
 use openraft::{RaftMetrics, RaftNetworkFactory, RaftNetworkV2};
 use parking_lot::Mutex;
-use tokio::time::{timeout, Instant};
+use tokio::time::{Instant, timeout};
 
 use super::network::Factory;
 use super::types::{RaftLogId, RaftVote, TypeConfig};

@@ -9,7 +9,7 @@ use statemachine::op::Proposal;
 
 use super::applied_hash::exclude_each_other;
 use super::divergence;
-use crate::storage::{blocking, LogEntry, LogId, LogStore, ShardLog};
+use crate::storage::{LogEntry, LogId, LogStore, ShardLog, blocking};
 
 /// Maximum size of the entries that one truncation keeps. Acknowledged entries would be the first ones.
 pub(super) const BYTES_MAX: usize = 64 << 20;

@@ -4,10 +4,10 @@ use std::fmt;
 
 use bytes::Bytes;
 use openraft::errors::ClientWriteError;
-use openraft::impls::{leader_id_adv, BoxedErrorSource, EmptyNode, InlineBatch, ProgressResponder};
+use openraft::impls::{BoxedErrorSource, EmptyNode, InlineBatch, ProgressResponder, leader_id_adv};
 use openraft::raft::ClientWriteResponse;
-use openraft::{alias, ChangeMembers, EntryPayload, OptionalSend, RaftTypeConfig};
-use statemachine::{op, Format, Rule};
+use openraft::{ChangeMembers, EntryPayload, OptionalSend, RaftTypeConfig, alias};
+use statemachine::{Format, Rule, op};
 
 /// An encoded `op::Proposal`.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,15 +1,15 @@
 //! Standalone activities: DescribeActivityExecution, outcomes, and entries of lists.
 
+use proto::Message;
 use proto::everstep::standalone::v1::{Definition, Execution};
 use proto::temporal::api::activity::v1::{
-    activity_execution_outcome::Value, ActivityExecutionInfo, ActivityExecutionListInfo, ActivityExecutionOutcome,
+    ActivityExecutionInfo, ActivityExecutionListInfo, ActivityExecutionOutcome, activity_execution_outcome::Value,
 };
 use proto::temporal::api::common::v1::ActivityType;
 use proto::temporal::api::enums::v1::{ActivityExecutionStatus as Status, PendingActivityState, TimeoutType};
-use proto::temporal::api::failure::v1::{failure::FailureInfo, Failure};
+use proto::temporal::api::failure::v1::{Failure, failure::FailureInfo};
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use proto::temporal::api::workflowservice::v1::{DescribeActivityExecutionRequest, DescribeActivityExecutionResponse};
-use proto::Message;
 use statemachine::reject::Decided;
 use statemachine::standalone::{self, activity_status};
 use statemachine::state::Activity;
@@ -51,7 +51,7 @@ pub fn describe(
 }
 
 fn callback(row: statemachine::state::Callback) -> proto::temporal::api::activity::v1::CallbackInfo {
-    use proto::temporal::api::activity::v1::callback_info::{trigger::Variant, ActivityClosed, Trigger};
+    use proto::temporal::api::activity::v1::callback_info::{ActivityClosed, Trigger, trigger::Variant};
     let is_backing_off = row.state() == proto::temporal::api::enums::v1::CallbackState::BackingOff;
     let info = proto::temporal::api::callback::v1::CallbackInfo {
         callback: row.callback,

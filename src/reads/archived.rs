@@ -4,12 +4,12 @@
 //! time and the run id, so the runs that closed last come first.
 
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
+use statemachine::Reject;
 use statemachine::state::Namespace;
 use statemachine::tables::List;
 use statemachine::time::nanos_of_timestamp;
-use statemachine::Reject;
 
-use crate::page::{entries_max, Found, Merge, Page};
+use crate::page::{Found, Merge, Page, entries_max};
 use crate::query::{Comparison, Field, Filter, Query, Record, System, Times};
 use crate::search_attributes::Value;
 

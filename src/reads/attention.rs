@@ -12,9 +12,9 @@ use statemachine::reject::Decided;
 use statemachine::tables::{self, List, RunKey};
 use statemachine::text::truncate;
 use statemachine::time::SECOND;
-use statemachine::{state, Fault, Kv, Reject, TaskType};
+use statemachine::{Fault, Kv, Reject, TaskType, state};
 
-use super::pending::{failure_type, root_cause, task_failure, FailureMessage};
+use super::pending::{FailureMessage, failure_type, root_cause, task_failure};
 use super::query::Query;
 use super::records::Records;
 

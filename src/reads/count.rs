@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 
 use proto::temporal::api::common::v1::Payload;
 use proto::temporal::api::enums::v1::{IndexedValueType, WorkflowExecutionStatus as Status};
-use proto::temporal::api::workflowservice::v1::count_workflow_executions_response::AggregationGroup;
 use proto::temporal::api::workflowservice::v1::CountWorkflowExecutionsResponse;
+use proto::temporal::api::workflowservice::v1::count_workflow_executions_response::AggregationGroup;
 use statemachine::reject::Decided;
 use statemachine::tables::List;
-use statemachine::{state, Kv, Reject};
+use statemachine::{Kv, Reject, state};
 
 use super::page::out_of_time;
-use super::postings::{after, Next, Postings, FIRST};
-use super::query::literal::status_name;
+use super::postings::{FIRST, Next, Postings, after};
 use super::query::Query;
+use super::query::literal::status_name;
 use super::records::{Records, STEP_ROWS};
 use super::requests::StatusCounts;
 use super::search_attributes::type_name;

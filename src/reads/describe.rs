@@ -6,8 +6,8 @@ use proto::temporal::api::enums::v1::{CallbackState, PendingActivityState, Pendi
 use proto::temporal::api::taskqueue::v1::TaskQueue;
 use proto::temporal::api::workflow::v1::callback_info::trigger::Variant;
 use proto::temporal::api::workflow::v1::callback_info::{Trigger, UpdateWorkflowExecutionCompleted, WorkflowClosed};
-use proto::temporal::api::workflow::v1::pending_activity_info::pause_info::{Manual, PausedBy};
 use proto::temporal::api::workflow::v1::pending_activity_info::PauseInfo;
+use proto::temporal::api::workflow::v1::pending_activity_info::pause_info::{Manual, PausedBy};
 use proto::temporal::api::workflow::v1::{
     CallbackInfo, PendingActivityInfo, PendingChildExecutionInfo, PendingWorkflowTaskInfo, RequestIdInfo,
     WorkflowExecutionConfig, WorkflowExecutionExtendedInfo, WorkflowExecutionInfo, WorkflowExecutionPauseInfo,
@@ -17,10 +17,10 @@ use statemachine::concurrency::workflow::place_for;
 use statemachine::deployment::version::dotted;
 use statemachine::reject::Decided;
 use statemachine::tables::{self, RunKey};
-use statemachine::time::{duration, duration_if_set, timestamp, timestamp_if_set, SECOND};
+use statemachine::time::{SECOND, duration, duration_if_set, timestamp, timestamp_if_set};
 use statemachine::visibility::attributes::WAITS_FOR;
 use statemachine::workflow::keywords::keyword_payload;
-use statemachine::{state, Kv, Reject};
+use statemachine::{Kv, Reject, state};
 
 /// Go's zero time, which Temporal returns for a run without a timeout (golden scenarios).
 const YEAR_ONE: prost_types::Timestamp = prost_types::Timestamp { seconds: -62_135_596_800, nanos: 0 };
@@ -278,11 +278,7 @@ fn attempt_scheduled_time(activity: &state::Activity) -> i64 {
 }
 
 pub(super) fn last_worker(activity: &state::Activity) -> &str {
-    if activity.identity.is_empty() {
-        &activity.last_worker_identity
-    } else {
-        &activity.identity
-    }
+    if activity.identity.is_empty() { &activity.last_worker_identity } else { &activity.identity }
 }
 
 pub(super) fn activity_state(activity: &state::Activity) -> PendingActivityState {

@@ -3,14 +3,14 @@
 //! A page consists of whole batches, up to a number and a size. The events of a transient workflow task are not stored; they are
 //! generated and added after the last stored event.
 
+use proto::Message;
 use proto::temporal::api::common::v1::DataBlob;
 use proto::temporal::api::enums::v1::{EncodingType, WorkflowExecutionStatus as Status};
 use proto::temporal::api::history::v1::{History, HistoryEvent};
-use proto::Message;
 use statemachine::reject::Decided;
-use statemachine::tables::{self, batch_at_or_before, read_batches_up_to, RunKey};
+use statemachine::tables::{self, RunKey, batch_at_or_before, read_batches_up_to};
 use statemachine::workflow::task;
-use statemachine::{state, Fault, Kv, Reject};
+use statemachine::{Fault, Kv, Reject, state};
 
 use super::describe::resolve;
 pub use super::requests::{HistoryRequest as Request, HistoryToken as Token};

@@ -1,7 +1,7 @@
 //! Tests pages of histories.
 
-use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::WorkflowExecutionFailedEventAttributes as Failed;
+use proto::temporal::api::history::v1::history_event::Attributes;
 use statemachine::reject::Stop;
 use statemachine::state::workflow_task::Type;
 use statemachine::tables::{append_batch, id_text, put_current, put_run};

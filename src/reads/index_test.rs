@@ -3,13 +3,13 @@
 use proto::temporal::api::common::v1::{Payload, SearchAttributes, WorkflowExecution, WorkflowType};
 use proto::temporal::api::enums::v1::{IndexedValueType as Kind, WorkflowExecutionStatus as Status};
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
-use statemachine::op::{answer, op, MakePostings};
-use statemachine::tables::{id_bytes, id_text, List, RunKey, VisibleKey};
-use statemachine::testing::{harness::apply_to, Harness};
-use statemachine::time::{timestamp, timestamp_if_set, SECOND};
-use statemachine::{state, Kv, MemoryKv, Txn};
+use statemachine::op::{MakePostings, answer, op};
+use statemachine::tables::{List, RunKey, VisibleKey, id_bytes, id_text};
+use statemachine::testing::{Harness, harness::apply_to};
+use statemachine::time::{SECOND, timestamp, timestamp_if_set};
+use statemachine::{Kv, MemoryKv, Txn, state};
 
-use super::visibility::{count, list, Page, PageRequest};
+use super::visibility::{Page, PageRequest, count, list};
 
 const ATTRIBUTES: [(&str, Kind); 6] = [
     ("Keyword", Kind::Keyword),

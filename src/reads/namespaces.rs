@@ -5,7 +5,7 @@ use proto::temporal::api::operatorservice::v1::ListSearchAttributesResponse;
 use proto::temporal::api::replication::v1::{ClusterReplicationConfig, NamespaceReplicationConfig};
 use proto::temporal::api::workflowservice::v1::{DescribeNamespaceResponse, GetSearchAttributesResponse};
 use statemachine::reject::Decided;
-use statemachine::{state, tables, Kv, Reject};
+use statemachine::{Kv, Reject, state, tables};
 
 use super::search_attributes::{PREDEFINED, SYSTEM};
 

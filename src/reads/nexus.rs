@@ -1,6 +1,7 @@
 //! Describes Nexus operations: a run's pending ones, and standalone ones.
 
-use proto::everstep::nexus::v1::{outcome::Kind as Outcome, Cancellation, Operation};
+use proto::Message;
+use proto::everstep::nexus::v1::{Cancellation, Operation, outcome::Kind as Outcome};
 use proto::temporal::api::common::v1::Payload;
 use proto::temporal::api::enums::v1::NexusOperationWaitStage as Stage;
 use proto::temporal::api::enums::v1::{
@@ -13,12 +14,11 @@ use proto::temporal::api::nexus::v1::{
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use proto::temporal::api::workflow::v1::{NexusOperationCancellationInfo, PendingNexusOperationInfo};
 use proto::temporal::api::workflowservice::v1 as service;
-use proto::Message;
 use statemachine::nexus::operation::is_started;
 use statemachine::nexus::standalone::{self, Execution};
 use statemachine::tables::{self, RunKey};
 use statemachine::time::{duration, duration_if_set, timestamp, timestamp_if_set};
-use statemachine::{state, Fault, Kv};
+use statemachine::{Fault, Kv, state};
 
 pub(super) fn pending(kv: &dyn Kv, key: RunKey, run: &state::Run) -> Result<Vec<PendingNexusOperationInfo>, Fault> {
     if run.pending_nexus_operations == 0 {

@@ -7,14 +7,14 @@
 
 use std::collections::BTreeMap;
 
+use proto::Message;
 use proto::temporal::api::common::v1::Memo;
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
-use proto::Message;
-use statemachine::reject::{code, Decided};
+use statemachine::reject::{Decided, code};
 use statemachine::tables::{List, ListId, Place, RunKey, VisibleKey};
-use statemachine::{state, Kv, Reject};
+use statemachine::{Kv, Reject, state};
 
-use super::postings::{after, before, FIRST};
+use super::postings::{FIRST, after, before};
 use super::query::Query;
 use super::records::Records;
 use super::requests::{Entry, Listed};

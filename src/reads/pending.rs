@@ -1,15 +1,15 @@
 //! Details of an open run that DescribeWorkflowExecution lacks: its timers, and why its workflow task keeps failing.
 
 use proto::temporal::api::common::v1::Payload;
-use proto::temporal::api::failure::v1::failure::FailureInfo;
 use proto::temporal::api::failure::v1::Failure;
+use proto::temporal::api::failure::v1::failure::FailureInfo;
 use proto::temporal::api::history::v1::history_event::Attributes;
 use statemachine::concurrency::workflow::place_for;
 use statemachine::deployment::route;
 use statemachine::reject::Decided;
 use statemachine::tables::{self, RunKey};
 use statemachine::text::pascal_case;
-use statemachine::{state, Fault, Kv};
+use statemachine::{Fault, Kv, state};
 
 use super::describe::resolve;
 pub use super::requests::Pending;

@@ -2,12 +2,12 @@
 //! one that does; every record is checked against the query before it is returned.
 
 use proto::temporal::api::enums::v1::WorkflowExecutionStatus as Status;
-use statemachine::tables::{postings_made, ListId, Place, Posted, Range, Term, Texts, POSTED_TEXT_MAX};
+use statemachine::tables::{ListId, POSTED_TEXT_MAX, Place, Posted, Range, Term, Texts, postings_made};
 use statemachine::{Fault, Kv};
 
 use super::postings::Postings;
 use super::query::literal::STATUSES;
-use super::query::{has_part, Comparison, Field, Filter, Query, System, DIVISION};
+use super::query::{Comparison, DIVISION, Field, Filter, Query, System, has_part};
 use super::search_attributes::Value;
 
 /// Maximum number of runs sorted in memory for a range, prefix or substring condition, whose postings are ordered by

@@ -1,12 +1,12 @@
 //! Reads the records of one shard that may match a query, in list order: those found by the index, or all.
 
-use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use proto::Message;
+use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use statemachine::tables::{ListId, Place, RunKey, VisibleKey};
-use statemachine::{state, Fault, Kv};
+use statemachine::{Fault, Kv, state};
 
 use super::plan::Plan;
-use super::postings::{after, Next, Postings, FIRST};
+use super::postings::{FIRST, Next, Postings, after};
 use super::query::{Query, Record, Times};
 
 /// Maximum number of records read in one step.

@@ -11,7 +11,7 @@ use proto::temporal::api::common::v1::Payload;
 use proto::temporal::api::enums::v1::IndexedValueType as Kind;
 use statemachine::rfc3339;
 use statemachine::visibility::attributes::OF_PRIORITY;
-pub use statemachine::visibility::attributes::{type_name, PREDEFINED, SYSTEM};
+pub use statemachine::visibility::attributes::{PREDEFINED, SYSTEM, type_name};
 
 /// Names that Temporal reserves although they are not search attributes.
 const RESERVED: [&str; 4] = ["NamespaceId", "MemoEncoding", "Memo", "VisibilityTaskKey"];

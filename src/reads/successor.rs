@@ -1,7 +1,7 @@
 //! Rewrites the closing event of a run that has a next run, for clients that cannot follow it there.
 
 use proto::temporal::api::enums::v1::{EventType, TimeoutType};
-use proto::temporal::api::failure::v1::{failure::FailureInfo, Failure, TimeoutFailureInfo};
+use proto::temporal::api::failure::v1::{Failure, TimeoutFailureInfo, failure::FailureInfo};
 use proto::temporal::api::history::v1::history_event::Attributes as A;
 use proto::temporal::api::history::v1::{HistoryEvent, WorkflowExecutionContinuedAsNewEventAttributes as Continued};
 

@@ -4,8 +4,8 @@ use prost_types::Timestamp;
 use proto::temporal::api::enums::v1::WorkflowExecutionStatus as Status;
 use statemachine::reject::Decided;
 use statemachine::tables::List;
-use statemachine::time::{nanos_of_timestamp, MINUTE};
-use statemachine::{state, Kv, Reject};
+use statemachine::time::{MINUTE, nanos_of_timestamp};
+use statemachine::{Kv, Reject, state};
 
 use super::query::Query;
 use super::records::Records;

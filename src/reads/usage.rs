@@ -2,7 +2,7 @@
 
 use statemachine::reject::Decided;
 use statemachine::tables::List;
-use statemachine::{state, Kv, Reject};
+use statemachine::{Kv, Reject, state};
 
 use super::page::out_of_time;
 use super::query::Query;

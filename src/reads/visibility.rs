@@ -15,10 +15,10 @@ use proto::temporal::api::workflowservice::v1::{
 use statemachine::reject::Decided;
 use statemachine::tables::List;
 use statemachine::time::nanos_of_timestamp;
-use statemachine::{state, Kv, Reject};
+use statemachine::{Kv, Reject, state};
 
 pub use super::count::{count, to_response};
-use super::page::{entries_max, start_of_page, Merge};
+use super::page::{Merge, entries_max, start_of_page};
 pub use super::page::{Page, PageRequest};
 use super::query::{Comparison, Field, Filter, Query, System};
 use super::search_attributes::Value;

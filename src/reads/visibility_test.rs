@@ -7,7 +7,7 @@ use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use proto::temporal::api::workflowservice::v1::CountWorkflowExecutionsResponse;
 use statemachine::reject::Stop;
 use statemachine::tables::{RunKey, VisibleKey};
-use statemachine::time::{timestamp, timestamp_if_set, SECOND};
+use statemachine::time::{SECOND, timestamp, timestamp_if_set};
 use statemachine::{MemoryKv, Txn};
 
 use super::*;

@@ -2,10 +2,10 @@
 //! standby. The shard's own log decides, so a node with an outdated view of the cluster cannot get around it.
 
 use crate::op::op::Kind;
-use crate::op::{answer, Answer, AssignSlots, Done, SealShard};
-use crate::reject::{code, Decided};
+use crate::op::{Answer, AssignSlots, Done, SealShard, answer};
+use crate::reject::{Decided, code};
 use crate::tables::{self, Access};
-use crate::{op_metadata, Context, Effect, Reject, SLOTS};
+use crate::{Context, Effect, Reject, SLOTS, op_metadata};
 
 const SUCCESSOR_CHARS_MAX: usize = 64;
 

@@ -7,14 +7,14 @@
 
 use crate::budget::{Budget, Cost};
 use crate::op::op::Kind;
-use crate::op::{answer, Answer, Proposal, Reservation, ReservationAnswer, StartTask, TickAnswer};
-use crate::reject::{code, Decided, Stop};
+use crate::op::{Answer, Proposal, Reservation, ReservationAnswer, StartTask, TickAnswer, answer};
+use crate::reject::{Decided, Stop, code};
 use crate::system::calls::once;
 use crate::workflow::history_limits::within_limits;
 use crate::{
-    access, activity, archive, batch, callback, concurrency, deadline, deployment, migration, namespace, nexus, outbox,
-    quarantine, resync, schedule, settings, split, standalone, standby, system, tables, time_zones, update, visibility,
-    workflow, Context, Effect, Fault, Format, Reject, Rule, Txn,
+    Context, Effect, Fault, Format, Reject, Rule, Txn, access, activity, archive, batch, callback, concurrency,
+    deadline, deployment, migration, namespace, nexus, outbox, quarantine, resync, schedule, settings, split,
+    standalone, standby, system, tables, time_zones, update, visibility, workflow,
 };
 
 /// Result of applying one proposal.
@@ -328,10 +328,10 @@ mod tests {
     use proto::temporal::api::workflowservice::v1::StartWorkflowExecutionRequest;
 
     use super::*;
-    use crate::op::{Poller, StartWorkflow, TaskRef};
-    use crate::testing::harness::apply_to;
-    use crate::testing::Harness;
     use crate::TaskType;
+    use crate::op::{Poller, StartWorkflow, TaskRef};
+    use crate::testing::Harness;
+    use crate::testing::harness::apply_to;
 
     fn start(harness: &Harness, workflow_id: &str, request_id: &str) -> Kind {
         let request = StartWorkflowExecutionRequest {

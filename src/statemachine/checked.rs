@@ -8,8 +8,8 @@ use proto::everstep::{batch::v1 as batch, key::v1 as key, schedule::v1 as schedu
 use proto::temporal::api::history::v1 as history;
 use proto::temporal::api::workflowservice::v1 as api;
 
-use crate::op::{self, NamespaceMetadata, Sender, TaskRef};
 use crate::Fault;
+use crate::op::{self, NamespaceMetadata, Sender, TaskRef};
 
 /// Defines a type for each line of the form `Name = message { part: Type, … }`. The type has the listed parts as plain
 /// references, and dereferences to the message for all other fields.
@@ -130,8 +130,8 @@ checked! {
 
 #[cfg(test)]
 mod tests {
-    use crate::op::{op::Kind, SignalWorkflow};
-    use crate::testing::{harness::apply_to, Harness};
+    use crate::op::{SignalWorkflow, op::Kind};
+    use crate::testing::{Harness, harness::apply_to};
 
     #[test]
     fn an_op_without_a_required_part_is_a_fault() {

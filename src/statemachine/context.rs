@@ -3,7 +3,7 @@
 use crate::limits::Limits;
 use crate::tables::ShardRow;
 use crate::time::MILLISECOND;
-use crate::{op, txn, Fault, Format, QueueKey, Reject, Rule, Txn};
+use crate::{Fault, Format, QueueKey, Reject, Rule, Txn, op, txn};
 
 /// The state of a proposal while it is being applied.
 pub struct Context<'a, 'b> {

@@ -1,8 +1,8 @@
 //! Truncates failures that are too large to store, and creates the failures that report oversized payloads.
 
+use proto::Message;
 use proto::temporal::api::failure::v1::failure::FailureInfo;
 use proto::temporal::api::failure::v1::{ApplicationFailureInfo, Failure, ServerFailureInfo};
-use proto::Message;
 
 use crate::text;
 

@@ -315,11 +315,11 @@ impl Format {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::op::op::Kind;
     use crate::op::Tick;
+    use crate::op::op::Kind;
     use crate::tables::{self, ShardRow};
-    use crate::testing::harness::apply_to;
     use crate::testing::Harness;
+    use crate::testing::harness::apply_to;
 
     fn after_tick(harness: &mut Harness, format: Format) -> ShardRow {
         harness.format = format;

@@ -78,7 +78,7 @@ pub mod workflow;
 #[allow(clippy::string_slice, clippy::indexing_slicing, reason = "a wrong script should panic")]
 pub mod testing;
 
-pub use apply::{apply, shard_row_for, Outcome};
+pub use apply::{Outcome, apply, shard_row_for};
 pub use context::Context;
 pub use effect::{Effect, Ending, Labels, QueueKey, ScheduleEvent, TaskType};
 pub use fault::Fault;
@@ -87,5 +87,5 @@ pub use kv::{Kv, MemoryKv};
 pub use proto::everstep::op::v1 as op;
 pub use proto::everstep::state::v1 as state;
 pub use reject::Reject;
-pub use slot::{slot_of, SLOTS};
+pub use slot::{SLOTS, slot_of};
 pub use txn::Txn;

@@ -3,14 +3,14 @@
 //! An import can bring the namespace back, with the same ids. A shard that has lost entries may have missed the deletion in
 //! between, and then removes only the executions that began before the import.
 
-use crate::op::{answer, DropNamespace, SweepAnswer};
+use crate::op::{DropNamespace, SweepAnswer, answer};
 use crate::quarantine::{SubjectKind, Swept};
 use crate::reject::Decided;
 use crate::state::NamespaceHere;
 use crate::tables::{DeadlineKey, List, RunKey, VisibleKey};
 use crate::time::nanos_of_timestamp;
-use crate::workflow::{delete, Run};
-use crate::{archive, batch, nexus, paging, quarantine, schedule, standalone, tables, visibility, Context, Rule};
+use crate::workflow::{Run, delete};
+use crate::{Context, Rule, archive, batch, nexus, paging, quarantine, schedule, standalone, tables, visibility};
 
 /// Maximum number of executions that one op deletes, since each may have a long history.
 const PAGE_MAX: u32 = 64;

@@ -8,7 +8,7 @@ use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::taskqueue::v1::TaskQueue;
 
 use crate::standalone::has_task;
-use crate::{op, quarantine, schedule, Format};
+use crate::{Format, op, quarantine, schedule};
 
 /// Maximum number of activity task queues in one op's `TaskHints`.
 const ACTIVITY_QUEUES_MAX: usize = 16;

@@ -1,7 +1,7 @@
 //! Loops that stop when the entry's budget is low, so that a later entry can continue them.
 
 use crate::reject::{Decided, Stop};
-use crate::tables::{prefix_end, List, ListId, VisibleKey};
+use crate::tables::{List, ListId, VisibleKey, prefix_end};
 use crate::{Context, Fault, Kv};
 
 /// A page ends after this many rows, or once its values reach this many bytes.

@@ -2,9 +2,9 @@
 //! SDKs expect (Temporal: api-go serviceerror/*.go).
 
 use prost::Name;
+use proto::Message;
 use proto::temporal::api::enums::v1::{ResourceExhaustedCause, ResourceExhaustedScope};
 use proto::temporal::api::errordetails::v1 as details;
-use proto::Message;
 
 use crate::op;
 pub use crate::op::reject::Limit;

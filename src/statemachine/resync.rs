@@ -8,13 +8,13 @@
 //! ids, so a target that has already applied a message only replies again. The scan for open runs is driven by
 //! deadlines, one page per entry.
 
-use crate::op::{answer, Done};
+use crate::op::{Done, answer};
 use crate::reject::Decided;
 use crate::state::{Child, External};
 use crate::tables::{self, DeadlineKey, DeadlineKind, List, RunKey, Table, VisibleKey};
-use crate::workflow::reset::messages::{repeat_external, repeat_start};
 use crate::workflow::Run;
-use crate::{child, outbox, Context, Effect, Rule};
+use crate::workflow::reset::messages::{repeat_external, repeat_start};
+use crate::{Context, Effect, Rule, child, outbox};
 
 /// Maximum number of visibility rows that one entry scans. The deadlines that it sets for those rows, and all other due
 /// deadlines, fire before the next page is scanned.

@@ -2,7 +2,7 @@
 
 use crate::reject::Decided;
 use crate::time::SECOND;
-use crate::{tables, Context, Rule};
+use crate::{Context, Rule, tables};
 
 /// A shard that has lost entries may have missed a longer retention or an archive. The repeated sweeps have this long to tell it.
 pub const SPARED_AFTER_LOSS: i64 = 3600 * SECOND;

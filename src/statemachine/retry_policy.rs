@@ -3,10 +3,10 @@
 
 use proto::temporal::api::common::v1::RetryPolicy;
 use proto::temporal::api::enums::v1::{RetryState, TimeoutType};
-use proto::temporal::api::failure::v1::failure::FailureInfo;
 use proto::temporal::api::failure::v1::Failure;
+use proto::temporal::api::failure::v1::failure::FailureInfo;
 
-use crate::time::{duration, nanos_of, nanos_or_zero, SECOND, TIMEOUT_MAX};
+use crate::time::{SECOND, TIMEOUT_MAX, duration, nanos_of, nanos_or_zero};
 
 /// Prefix of the entries in `non_retryable_error_types` that name a kind of timeout.
 const TIMEOUT_TYPE_PREFIX: &str = "TemporalTimeout:";

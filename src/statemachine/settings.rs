@@ -5,8 +5,8 @@ pub use proto::everstep::settings::v1::*;
 
 use crate::context::Context;
 use crate::limits::Limits;
-use crate::op::{answer, Done};
-use crate::reject::{code, Decided};
+use crate::op::{Done, answer};
+use crate::reject::{Decided, code};
 use crate::tables::{self, Table};
 use crate::{Effect, Fault, Reject, Rule};
 

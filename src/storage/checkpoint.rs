@@ -6,12 +6,12 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use parking_lot::Mutex;
-use proto::everstep::peer::v1::{HashFunction, SnapshotFile, SnapshotManifest};
 use proto::Message;
+use proto::everstep::peer::v1::{HashFunction, SnapshotFile, SnapshotManifest};
 
 use super::generation::RemovableDirectory;
 use super::options::sync_dir;
-use super::{file_checksums, FileHash, LogId, StoreError};
+use super::{FileHash, LogId, StoreError, file_checksums};
 
 pub(super) const MANIFEST: &str = "snapshot.manifest";
 

@@ -4,8 +4,8 @@
 use std::ops::Deref;
 
 use rocksdb::DB;
-use tokio_util::task::task_tracker::TaskTrackerToken;
 use tokio_util::task::TaskTracker;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 #[derive(Clone, Default)]
 pub struct OpenDatabases(TaskTracker);

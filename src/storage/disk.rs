@@ -1,8 +1,8 @@
 //! Watches the free disk space of the data directory, so that writes can be refused before the disk is full.
 
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use everstep_base::{periodic, simulation};

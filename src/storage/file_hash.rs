@@ -10,11 +10,7 @@ use statemachine::{Format, Rule};
 /// Returns the hash function for new snapshot files of a shard in this format. Binaries limited to format 1 know only
 /// SHA-256.
 pub(super) fn function_for(format: Format) -> HashFunction {
-    if format.has(Rule::Blake3Hashes) {
-        HashFunction::Blake3
-    } else {
-        HashFunction::Sha256
-    }
+    if format.has(Rule::Blake3Hashes) { HashFunction::Blake3 } else { HashFunction::Sha256 }
 }
 
 /// An incremental hasher for a snapshot file.

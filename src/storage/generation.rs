@@ -1,12 +1,12 @@
 //! One generation of a state store: an open database and its directory. Installing a snapshot creates a new generation.
 
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use everstep_base::simulation;
 use parking_lot::{Mutex, RwLock};
-use rocksdb::{Options, DB};
+use rocksdb::{DB, Options};
 
 use super::database::Database;
 use super::deleted_bytes::DeletedBytes;

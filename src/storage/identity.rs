@@ -6,8 +6,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use super::options::{create_dir, sync_dir};
-use super::restoring::{check_finished, RestoreLock};
-use super::{log_marker, StoreError};
+use super::restoring::{RestoreLock, check_finished};
+use super::{StoreError, log_marker};
 
 const FILE: &str = "identity";
 const CLUSTER: &str = "cluster";
@@ -125,8 +125,7 @@ pub fn identify(directory: &Path, node_id: u64, fresh: [u8; INCARNATION_BYTES]) 
         tracing::warn!(directory = %directory.display(), %error, "cannot make the data directory private; other users may read it");
     }
     if Note::Started.read(directory)?.is_some() && !has_replicas(directory)? {
-        let why =
-            "its replicas were deleted, and with them its votes: move it aside, and start with a new node_id and `join`";
+        let why = "its replicas were deleted, and with them its votes: move it aside, and start with a new node_id and `join`";
         return Err(StoreError::corrupt("data directory", why));
     }
     match note(directory, FILE)? {

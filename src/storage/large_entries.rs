@@ -10,12 +10,12 @@ use std::io;
 use std::path::PathBuf;
 
 use proto::everstep::peer::v1::EntryKind;
-use rocksdb::{ColumnFamily, IteratorMode, WriteBatch, DB};
+use rocksdb::{ColumnFamily, DB, IteratorMode, WriteBatch};
 
-use super::log_rows::{self, family, FileUse, META};
+use super::log_rows::{self, FileUse, META, family};
 use super::options::takes_direct_writes;
 use super::payload_files::{self, FileWriter, Location};
-use super::{failpoint, LogEntry, StoreError};
+use super::{LogEntry, StoreError, failpoint};
 
 /// Minimum payload size for a payload file. Smaller payloads stay in their RocksDB rows.
 const PAYLOAD_BYTES_MIN: usize = 8 << 10;

@@ -9,7 +9,7 @@ use proto::everstep::peer::v1::EntryKind;
 use super::large_entries::{BATCH_BYTES_MIN, FILE_BYTES};
 use super::log_store_test::{append, id, open, purge};
 use super::payload_files::{self, FileWriter};
-use super::{test_disk, LogEntry, LogStore, Resources, ShardLog, StoppedNode, StorageConfig};
+use super::{LogEntry, LogStore, Resources, ShardLog, StoppedNode, StorageConfig, test_disk};
 
 /// Returns entries whose bytes depend on their term, index and place.
 fn entries(term: u64, indexes: Range<u64>, bytes: usize) -> Vec<LogEntry> {

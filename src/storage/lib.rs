@@ -62,7 +62,7 @@ pub mod wal;
 
 pub use checkpoint::Checkpoint;
 pub use database::OpenDatabases;
-pub use disk::{reserve_on, DiskWatch};
+pub use disk::{DiskWatch, reserve_on};
 pub use disk_state::{DiskState, Work};
 pub use entry::{LogEntry, LogId, Vote};
 pub use error::StoreError;
@@ -73,7 +73,7 @@ pub use identity::{identify, record_cluster, recorded_cluster};
 pub use inherited::inherited;
 pub use log_store::LogStore;
 pub use log_watermark::LogWatermark;
-pub use options::{background_jobs, state_stores_max, Resources};
+pub use options::{Resources, background_jobs, state_stores_max};
 pub use read_view::ReadView;
 pub use receive::SnapshotReceiver;
 pub use replica_directory::ReplicaDirectory;

@@ -6,13 +6,13 @@
 
 use std::time::{Duration, Instant};
 
-use rocksdb::{WriteBatch, WriteOptions, DB};
+use rocksdb::{DB, WriteBatch, WriteOptions};
 
 use super::large_entries::{self, LargeEntries};
-use super::log_rows::{self, family, Field, ENTRIES, META};
+use super::log_rows::{self, ENTRIES, Field, META, family};
 use super::options::batch_with_room;
 use super::syncer::Job;
-use super::{failpoint, metric, StoreError};
+use super::{StoreError, failpoint, metric};
 
 fn io(error: impl ToString) -> StoreError {
     StoreError::io("writing the log", error)
@@ -91,11 +91,7 @@ pub(super) fn write(
 fn bytes_for_files(jobs: &[Job]) -> usize {
     let large = jobs.iter().flat_map(Job::entries).filter(|entry| large_entries::is_large(entry));
     let bytes = large.map(|entry| entry.payload.len()).sum();
-    if bytes < large_entries::BATCH_BYTES_MIN {
-        0
-    } else {
-        bytes
-    }
+    if bytes < large_entries::BATCH_BYTES_MIN { 0 } else { bytes }
 }
 
 /// The kinds of writes in a batch, which decide the syncs, failpoints and cleanup that it needs.

@@ -4,9 +4,9 @@
 use std::io::Write;
 use std::path::Path;
 
+use super::StoreError;
 use super::identity::note;
 use super::options::sync_dir;
-use super::StoreError;
 
 /// The log has lost acknowledged entries, and is never opened again.
 pub(super) const LOST: &str = "LOST";

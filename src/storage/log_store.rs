@@ -6,23 +6,23 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use everstep_base::simulation::{self, Simulator};
 use parking_lot::Mutex;
-use rocksdb::{ColumnFamilyDescriptor, IteratorMode, Options, DB};
+use rocksdb::{ColumnFamilyDescriptor, DB, IteratorMode, Options};
 
 use super::database::Database;
 use super::large_entries::LargeEntries;
 use super::log_marker::{DIVERGED, LOST};
-use super::log_rows::{family, ENTRIES, META};
+use super::log_rows::{ENTRIES, META, family};
 use super::options::create_dir;
 use super::syncer::{self, Queue};
 use super::truncated::Truncated;
-use super::{fatal, log_marker, sync_record, wal, Resources, ShardLog, StoreError};
+use super::{Resources, ShardLog, StoreError, fatal, log_marker, sync_record, wal};
 
 /// The log of all shards of a node.
 pub struct LogStore {
@@ -193,11 +193,7 @@ fn open_database(directory: &Path, resources: &Resources) -> Result<DB, StoreErr
         Err(error) if error.kind() == rocksdb::ErrorKind::Corruption => {
             let is_cut = wal::cut_unfinished_write(directory)
                 .map_err(|error| StoreError::io("repairing the log's WAL", error))?;
-            if is_cut {
-                open()
-            } else {
-                Err(error)
-            }
+            if is_cut { open() } else { Err(error) }
         }
         opened => opened,
     };

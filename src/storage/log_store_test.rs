@@ -1,7 +1,7 @@
 //! Tests the log store: when entries become readable, what survives reopening, and the separation of shards.
 
-use std::sync::mpsc;
 use std::sync::Arc;
+use std::sync::mpsc;
 use std::time::Duration;
 
 use bytes::Bytes;

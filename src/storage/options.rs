@@ -1,8 +1,8 @@
 //! RocksDB options of the log and of the state stores, and the resources that they share.
 
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, BlockBasedTablePinningTier, Cache, DBCompressionType, DBRecoveryMode,
@@ -10,7 +10,7 @@ use rocksdb::{
 };
 use rustix::fs::{Mode, OFlags};
 
-use super::{file_checksums, DiskWaits, OpenDatabases, StorageConfig, StoreError};
+use super::{DiskWaits, OpenDatabases, StorageConfig, StoreError, file_checksums};
 
 /// Returns the number of flush and compaction threads: one per core, but 2 to 4, because the disk reserve must have space for everything
 /// that they write at the same time. A quarter of them flush, the others compact.

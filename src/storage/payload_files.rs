@@ -8,8 +8,8 @@ use bytes::Bytes;
 use fs_err::os::unix::fs::{FileExt, OpenOptionsExt};
 use rustix::fs::OFlags;
 
-use super::options::sync_dir;
 use super::StoreError;
+use super::options::sync_dir;
 
 const SUFFIX: &str = ".payloads";
 /// Block size to which all writes are padded. O_DIRECT requires this, and it keeps a write from touching a block that

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use rocksdb::ReadOptions;
 use sha2::{Digest, Sha256};
 use statemachine::kv::Visit;
-use statemachine::{split, Fault, Kv};
+use statemachine::{Fault, Kv, split};
 
 use super::generation::Generation;
 use super::state_store::{META_APPLIED, META_PREFIX};
-use super::{fatal, log_rows, LogId, StoreError};
+use super::{LogId, StoreError, fatal, log_rows};
 
 type DatabaseSnapshot<'a> = rocksdb::Snapshot<'a>;
 

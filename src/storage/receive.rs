@@ -7,7 +7,7 @@ use proto::everstep::peer::v1::SnapshotManifest;
 
 use super::checkpoint::write_manifest;
 use super::generation::RemovableDirectory;
-use super::{verification, Checkpoint, FileHash, Resources, StoreError};
+use super::{Checkpoint, FileHash, Resources, StoreError, verification};
 
 const FILES_MAX: usize = 100_000;
 

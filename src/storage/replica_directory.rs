@@ -5,8 +5,8 @@
 
 use std::path::{Path, PathBuf};
 
-use super::options::sync_dir;
 use super::StoreError;
+use super::options::sync_dir;
 
 const NEW: &str = "new";
 const DROPPED: &str = "dropped";

@@ -3,8 +3,8 @@
 use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
 
-use super::options::{create_dir, sync_dir};
 use super::StoreError;
+use super::options::{create_dir, sync_dir};
 
 /// Staging folder inside the data directory. Its presence marks a restore as unfinished.
 const UNFINISHED: &str = "restoring";
@@ -78,7 +78,10 @@ impl RestoringDirectory {
 pub(super) fn check_finished(directory: &Path) -> Result<(), StoreError> {
     match directory.join(UNFINISHED).exists() {
         false => Ok(()),
-        true => Err(StoreError::io("data directory", "a restore or the creation of a standby is unfinished: run the same command again, or empty the directory to give it up")),
+        true => Err(StoreError::io(
+            "data directory",
+            "a restore or the creation of a standby is unfinished: run the same command again, or empty the directory to give it up",
+        )),
     }
 }
 

@@ -8,17 +8,17 @@
 //! from RocksDB without the lock, so a truncation or purge may overtake a read. The read detects this and starts over,
 //! and thus never mixes entries with those that replaced them.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
-use rocksdb::{IteratorMode, ReadOptions, DB};
+use rocksdb::{DB, IteratorMode, ReadOptions};
 
 use super::database::Database;
-use super::log_rows::{self, family, Field, Payload, ENTRIES, META};
+use super::log_rows::{self, ENTRIES, Field, META, Payload, family};
 use super::syncer::{Done, Job, Queue};
 use super::tail::Tail;
-use super::{failpoint, payload_files, LogEntry, LogId, StoreError, Vote};
+use super::{LogEntry, LogId, StoreError, Vote, failpoint, payload_files};
 
 /// To estimate a log's size, up to `SAMPLE_RUNS` runs of consecutive entries are read, each limited to `SAMPLE_RUN`
 /// entries and `SAMPLE_RUN_BYTES`.

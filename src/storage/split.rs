@@ -6,12 +6,12 @@
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use rocksdb::{ReadOptions, WriteBatch, WriteOptions, DB};
+use rocksdb::{DB, ReadOptions, WriteBatch, WriteOptions};
 use statemachine::slot::{SHARD_WIDE, SLOTS};
-use statemachine::{split, Txn};
+use statemachine::{Txn, split};
 
 use super::options::create_dir;
-use super::state_store::{read_progress, FIRST_GENERATION, META_PREFIX, META_SLOTS};
+use super::state_store::{FIRST_GENERATION, META_PREFIX, META_SLOTS, read_progress};
 use super::{LogId, Meta, StateStore, StoreError};
 
 /// The log entry that stands for a child's first rows. No leader has made it.
@@ -165,14 +165,18 @@ mod tests {
 
         let digest_of = |child: &StateStore| {
             let rows = child.read_view();
-            assert!(DeadlineKey::due(&rows, 1, usize::MAX)
-                .expect("no fault")
-                .iter()
-                .map(|(key, _)| key.run.slot)
-                .eq(1024..2048));
-            assert!((0..SLOTS)
-                .filter(|slot| rows.get(&run(*slot).in_table(Table::History).done()).expect("no fault").is_some())
-                .eq(1024..2048));
+            assert!(
+                DeadlineKey::due(&rows, 1, usize::MAX)
+                    .expect("no fault")
+                    .iter()
+                    .map(|(key, _)| key.run.slot)
+                    .eq(1024..2048)
+            );
+            assert!(
+                (0..SLOTS)
+                    .filter(|slot| rows.get(&run(*slot).in_table(Table::History).done()).expect("no fault").is_some())
+                    .eq(1024..2048)
+            );
             rows.digest().expect("no fault")
         };
         let child = open(3);

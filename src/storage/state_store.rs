@@ -17,15 +17,15 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use proto::everstep::peer::v1 as peer;
 use rocksdb::WriteOptions;
-use statemachine::{tables, Format};
+use statemachine::{Format, tables};
 
 use super::cached_payloads::CachedPayloads;
-use super::checkpoint::{write_manifest, HashCache};
+use super::checkpoint::{HashCache, write_manifest};
 use super::generation::{Generation, RemovableDirectory};
 use super::options::{batch_with_room, create_dir, sync_dir};
 use super::{
-    failpoint, file_hash, log_rows, metric, Checkpoint, DiskState, DiskWaits, LogId, ReadView, Resources,
-    SnapshotReceiver, StoreError,
+    Checkpoint, DiskState, DiskWaits, LogId, ReadView, Resources, SnapshotReceiver, StoreError, failpoint, file_hash,
+    log_rows, metric,
 };
 
 /// Prefix of the store's own keys. All keys of the state machine sort before it.

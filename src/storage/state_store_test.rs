@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use proto::everstep::peer::v1::HashFunction;
-use statemachine::tables::{put_shard_row, ShardRow};
+use statemachine::tables::{ShardRow, put_shard_row};
 use statemachine::{Format, Kv, Txn};
 
 use super::test_disk::TestDisk;

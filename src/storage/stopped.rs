@@ -3,14 +3,14 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rocksdb::{Direction, IteratorMode, Options, DB};
+use rocksdb::{DB, Direction, IteratorMode, Options};
 
 use super::generation::Generation;
 use super::log_rows::{
-    decode_entry, decode_log_id, entry_key, family, meta_key, EntryRow, Field, Payload, ENTRIES, META,
+    ENTRIES, EntryRow, Field, META, Payload, decode_entry, decode_log_id, entry_key, family, meta_key,
 };
-use super::state_store::{read_progress, Progress, LIVE};
-use super::{payload_files, LogEntry, LogId, ReadView, StoreError};
+use super::state_store::{LIVE, Progress, read_progress};
+use super::{LogEntry, LogId, ReadView, StoreError, payload_files};
 
 /// Files of a node that is not running.
 pub struct StoppedNode {

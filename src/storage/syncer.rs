@@ -3,8 +3,8 @@
 //! truncations and purges are never reordered.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use everstep_base::simulation::{DiskAccess, Simulator};
@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use super::database::Database;
 use super::large_entries::LargeEntries;
 use super::sync_record::SyncRecord;
-use super::{fatal, log_batch, metric, DiskWaits, LogEntry, LogId, ShardLog, StoreError, Vote};
+use super::{DiskWaits, LogEntry, LogId, ShardLog, StoreError, Vote, fatal, log_batch, metric};
 
 /// Callback that runs once its write is durable.
 pub type Done = Box<dyn FnOnce() + Send>;

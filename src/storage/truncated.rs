@@ -14,7 +14,7 @@ use everstep_base::clock;
 use parking_lot::Mutex;
 use statemachine::time::DAY;
 
-use super::log_rows::{decode_entry, encode_entry, entry_key, Payload};
+use super::log_rows::{Payload, decode_entry, encode_entry, entry_key};
 use super::options::{create_dir, sync_dir};
 use super::{LogEntry, StoreError};
 

@@ -2,12 +2,12 @@
 
 use std::path::Path;
 
-use rocksdb::{ErrorKind, ReadOptions, DB};
+use rocksdb::{DB, ErrorKind, ReadOptions};
 use tokio_util::sync::CancellationToken;
 
 use super::checkpoint::is_immutable;
 use super::generation::RemovableDirectory;
-use super::{file_checksums, Resources, SnapshotReader, StateStore, StoreError};
+use super::{Resources, SnapshotReader, StateStore, StoreError, file_checksums};
 
 const READAHEAD_BYTES: usize = 2 << 20;
 /// In a generation's directory: the number of the last file without a checksum that was read through.
@@ -76,7 +76,7 @@ mod tests {
     use proto::everstep::peer::v1::SnapshotManifest;
 
     use super::*;
-    use crate::checkpoint::{write_manifest, HashCache};
+    use crate::checkpoint::{HashCache, write_manifest};
     use crate::{Checkpoint, LogId, StorageConfig};
 
     #[test]

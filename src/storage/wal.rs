@@ -81,11 +81,7 @@ pub(super) fn writes(wal: &[u8]) -> Option<Vec<Vec<u8>>> {
 
 /// Skips the end of a block if it is too short for a fragment.
 fn after_padding(at: usize) -> usize {
-    if BLOCK - at % BLOCK < HEADER {
-        at.next_multiple_of(BLOCK)
-    } else {
-        at
-    }
+    if BLOCK - at % BLOCK < HEADER { at.next_multiple_of(BLOCK) } else { at }
 }
 
 /// Returns the kind and length of the fragment at `at`; `None` if there is none or it is damaged.

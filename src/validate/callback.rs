@@ -2,14 +2,14 @@
 //! clients cannot make the server call arbitrary hosts.
 
 use everstep_base::config::AllowedAddress;
-use proto::temporal::api::common::v1::callback::{Nexus, Variant};
 use proto::temporal::api::common::v1::Callback;
+use proto::temporal::api::common::v1::callback::{Nexus, Variant};
+use statemachine::Reject;
 use statemachine::callback::PER_RUN_MAX;
 use statemachine::reject::code;
-use statemachine::Reject;
 
 use super::url::{self, Url};
-use super::{refuse, Checked};
+use super::{Checked, refuse};
 
 const URL_BYTES_MAX: usize = 1000;
 const HEADER_BYTES_MAX: usize = 8192;

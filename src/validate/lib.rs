@@ -26,7 +26,7 @@ use proto::temporal::api::taskqueue::v1::TaskQueue;
 pub use retry::retry_policy;
 pub use start::{no_time_skipping, signal_with_start, start};
 use statemachine::workflow::cron;
-use statemachine::{tables, Format, Reject};
+use statemachine::{Format, Reject, tables};
 pub use timeout::timeout;
 
 /// Prefix of Temporal's task queue partition names. Users' task queue names must not start with it.

@@ -1,12 +1,12 @@
 //! Validates the links (to workflow events, batch jobs, activities or Nexus operations) that a client attaches to a request.
 
 use everstep_base::config::Limits;
+use proto::Message;
+use proto::temporal::api::common::v1::Link;
 use proto::temporal::api::common::v1::link::workflow_event::Reference;
 use proto::temporal::api::common::v1::link::{Variant, WorkflowEvent};
-use proto::temporal::api::common::v1::Link;
-use proto::Message;
 
-use super::{refuse, Checked};
+use super::{Checked, refuse};
 
 pub fn links<'l>(links: impl IntoIterator<Item = &'l Link>, limits: &Limits) -> Checked {
     let links: Vec<_> = links.into_iter().collect();
@@ -61,7 +61,7 @@ fn workflow_event(event: &WorkflowEvent) -> Checked {
 
 #[cfg(test)]
 mod tests {
-    use proto::temporal::api::common::v1::link::{workflow_event::EventReference, Activity, BatchJob};
+    use proto::temporal::api::common::v1::link::{Activity, BatchJob, workflow_event::EventReference};
 
     use super::*;
 

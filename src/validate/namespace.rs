@@ -6,7 +6,7 @@ use proto::temporal::api::enums::v1::{NamespaceState, ReplicationState};
 use proto::temporal::api::replication::v1::NamespaceReplicationConfig;
 use statemachine::time::nanos_or_zero;
 
-use super::{refuse, Checked};
+use super::{Checked, refuse};
 
 pub fn retention(sent: Option<&Duration>, limits: &Limits) -> Checked {
     let least = i64::try_from(limits.retention_min.as_nanos()).unwrap_or(i64::MAX);

@@ -2,11 +2,11 @@
 //! which also has the code that truncates failures.
 
 use everstep_base::config::Limits;
+use proto::Message;
 use proto::temporal::api::common::v1::Memo;
 use proto::temporal::api::failure::v1::Failure;
-use proto::Message;
 
-use super::{refuse, Checked};
+use super::{Checked, refuse};
 
 pub fn blob_is_too_big<M: Message>(payload: Option<&M>, limits: &Limits) -> bool {
     payload.is_some_and(|payload| payload.encoded_len() > limits.blob_bytes)

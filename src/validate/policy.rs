@@ -2,7 +2,7 @@
 
 use proto::temporal::api::enums::v1::{WorkflowIdConflictPolicy as Conflict, WorkflowIdReusePolicy as Reuse};
 
-use super::{refuse, Checked};
+use super::{Checked, refuse};
 
 /// Validates a start request's id policies and fills in the defaults: a closed workflow's id may be reused, and a
 /// running workflow is a conflict.

@@ -1,10 +1,10 @@
 //! Validates retry policies with the state machine's rules.
 
 use proto::temporal::api::common::v1::RetryPolicy;
-use statemachine::retry_policy::{fill_in, validate, Defaults};
+use statemachine::retry_policy::{Defaults, fill_in, validate};
 
 use super::timeout::not_negative;
-use super::{refuse, Checked};
+use super::{Checked, refuse};
 
 /// Fills in the defaults of a policy and checks it. No policy means no retries.
 pub fn retry_policy(policy: &mut Option<RetryPolicy>, defaults: Defaults) -> Checked {
@@ -20,7 +20,7 @@ pub fn retry_policy(policy: &mut Option<RetryPolicy>, defaults: Defaults) -> Che
 
 #[cfg(test)]
 mod tests {
-    use statemachine::time::{duration, DAY, SECOND, TIMEOUT_MAX};
+    use statemachine::time::{DAY, SECOND, TIMEOUT_MAX, duration};
 
     use super::*;
 

@@ -2,18 +2,18 @@
 //! validateStartWorkflowArgsForSchedule).
 
 use everstep_base::config::Limits;
+use proto::Message;
 use proto::temporal::api::common::v1::Memo;
 use proto::temporal::api::enums::v1::{ScheduleOverlapPolicy, WorkflowIdReusePolicy};
 use proto::temporal::api::schedule::v1::schedule_action::Action;
 use proto::temporal::api::schedule::v1::{Schedule, SchedulePatch};
 use proto::temporal::api::workflow::v1::NewWorkflowExecutionInfo;
-use proto::Message;
 use statemachine::reject::code;
-use statemachine::schedule::{spec, NOTES_BYTES_MAX};
+use statemachine::schedule::{NOTES_BYTES_MAX, spec};
 use statemachine::workflow::options;
 use statemachine::{Format, Reject};
 
-use super::{blob, memo, priority, refuse, required, retry_policy, start_task_queue, timeout, Checked};
+use super::{Checked, blob, memo, priority, refuse, required, retry_policy, start_task_queue, timeout};
 
 /// An example of the timestamp that a schedule appends to its workflow ids. It counts towards the id's length limit.
 const TIME_IN_ID: &str = "-2009-11-10T23:00:00Z";

@@ -7,12 +7,12 @@ use proto::temporal::api::workflow::v1::VersioningOverride;
 use proto::temporal::api::workflowservice::v1::{
     SignalWithStartWorkflowExecutionRequest, StartWorkflowExecutionRequest,
 };
-use statemachine::workflow::options;
 use statemachine::Format;
+use statemachine::workflow::options;
 
 use super::{
-    blob, callbacks, cron_schedule, length, links, memo, priority, refuse, request_id, required, retry_policy,
-    signal_with_start_policies, start_policies, start_task_queue, timeout, Checked,
+    Checked, blob, callbacks, cron_schedule, length, links, memo, priority, refuse, request_id, required, retry_policy,
+    signal_with_start_policies, start_policies, start_task_queue, timeout,
 };
 
 /// Checks a start, except its search attributes: `search_attributes::prepare` checks them against the namespace.
@@ -105,8 +105,8 @@ fn start_delay(cron: &str, delay: &mut Option<Duration>) -> Checked {
 mod tests {
     use proto::temporal::api::common::v1::{Payload, Payloads, WorkflowType};
     use proto::temporal::api::deployment::v1::WorkerDeploymentVersion;
-    use proto::temporal::api::workflow::v1::versioning_override::{Override, PinnedOverride};
     use proto::temporal::api::workflow::v1::OnConflictOptions;
+    use proto::temporal::api::workflow::v1::versioning_override::{Override, PinnedOverride};
 
     use super::*;
 

@@ -3,7 +3,7 @@
 use prost_types::Duration;
 use statemachine::time::{SECOND, TIMEOUT_MAX};
 
-use super::{refuse, Checked};
+use super::{Checked, refuse};
 
 /// Refuses a negative duration, and caps a duration above Temporal's maximum. The error is only the cause, for the
 /// caller to put into a full message.

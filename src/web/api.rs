@@ -8,9 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use everstep_auth::{Access, Authenticator, Caller, Grant, Refusal};
-use everstep_base::audit::{method_of, AuditLog};
+use everstep_base::audit::{AuditLog, method_of};
 use everstep_base::listener::Client;
 use prost::Name;
+use proto::Message;
 use proto::everstep::admin::v1 as admin;
 use proto::everstep::admin::v1::admin_server::Admin;
 use proto::everstep::concurrency::v1 as limits;
@@ -19,7 +20,6 @@ use proto::temporal::api::operatorservice::v1 as operator;
 use proto::temporal::api::operatorservice::v1::operator_service_server::OperatorService;
 use proto::temporal::api::workflowservice::v1 as workflow;
 use proto::temporal::api::workflowservice::v1::workflow_service_server::WorkflowService;
-use proto::Message;
 use tonic::{Code, Request, Status};
 
 use super::inspect::{Caches, Inspect};

@@ -3,11 +3,11 @@
 
 use std::fmt::Write;
 
-use base64::engine::general_purpose::STANDARD;
 use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use everstep_base::abridge::real_size;
 use everstep_base::proto_json;
-use maud::{html, Escaper, Markup, PreEscaped};
+use maud::{Escaper, Markup, PreEscaped, html};
 use proto::temporal::api::common::v1::Payload;
 use serde_json::{Map, Value};
 use statemachine::text::truncate;

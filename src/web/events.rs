@@ -5,11 +5,11 @@ use std::pin::pin;
 
 use everstep_base::abridge::abridged;
 use everstep_reads::history::FromEvent;
-use futures::{stream, Stream, TryStreamExt};
+use futures::{Stream, TryStreamExt, stream};
+use proto::Message;
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::history::v1::HistoryEvent;
 use proto::temporal::api::workflowservice::v1::GetWorkflowExecutionHistoryRequest;
-use proto::Message;
 use tonic::metadata::MetadataValue;
 use tonic::{Extensions, Status};
 

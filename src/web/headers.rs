@@ -12,12 +12,12 @@
 use std::sync::Arc;
 
 use axum::extract::{Request, State};
-use axum::http::header::{HeaderName, HeaderValue, CONTENT_SECURITY_POLICY, COOKIE, HOST, ORIGIN};
+use axum::http::header::{CONTENT_SECURITY_POLICY, COOKIE, HOST, HeaderName, HeaderValue, ORIGIN};
 use axum::http::{HeaderMap, Method};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use everstep_base::config::hosts::{host_name, is_private_host};
 use everstep_base::config::Web;
+use everstep_base::config::hosts::{host_name, is_private_host};
 
 use super::frame;
 use super::pages::error;
@@ -59,7 +59,9 @@ impl Guard {
     /// Returns the error message if a request with these headers is not allowed to make changes.
     fn objection(&self, headers: &HeaderMap) -> Option<&'static str> {
         if is_from_another_site(headers) {
-            Some("Another site has sent this request, or a proxy has changed its header `Host`. Without JavaScript and TLS, a proxy must pass that on.")
+            Some(
+                "Another site has sent this request, or a proxy has changed its header `Host`. Without JavaScript and TLS, a proxy must pass that on.",
+            )
         } else if !self.knows_host(headers) {
             Some("Changes under this name need a login, or the name in `web.hosts` of the configuration.")
         } else {

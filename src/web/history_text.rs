@@ -123,13 +123,13 @@ fn without_prefix(path: &str, text: &str) -> String {
 mod tests {
     use proto::temporal::api::common::v1::ActivityType;
     use proto::temporal::api::enums::v1::TimeoutType;
-    use proto::temporal::api::failure::v1::{failure::FailureInfo, Failure, TimeoutFailureInfo};
+    use proto::temporal::api::failure::v1::{Failure, TimeoutFailureInfo, failure::FailureInfo};
     use proto::temporal::api::history::v1::history_event::Attributes;
     use proto::temporal::api::history::v1::{
         ActivityTaskScheduledEventAttributes, ActivityTaskTimedOutEventAttributes,
         WorkflowExecutionUpdateCompletedEventAttributes,
     };
-    use proto::temporal::api::update::v1::{outcome, Outcome};
+    use proto::temporal::api::update::v1::{Outcome, outcome};
 
     use super::*;
 

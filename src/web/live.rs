@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use axum::http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_TYPE, ETAG, IF_NONE_MATCH};
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
-use flate2::write::GzEncoder;
 use flate2::Compression;
+use flate2::write::GzEncoder;
 
 /// Response header with the number of milliseconds that the browser waits before it polls the page again.
 const PAUSE: &str = "everstep-pause";

@@ -10,13 +10,13 @@ mod destination;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Form;
 use axum::extract::{Query, Request, State};
 use axum::http::header::{ORIGIN, SET_COOKIE};
 use axum::http::{HeaderMap, StatusCode};
 use axum::middleware::Next;
 use axum::response::{AppendHeaders, IntoResponse, Redirect, Response};
-use axum::Form;
-use everstep_auth::{is_session, LoginProvider, Refusal};
+use everstep_auth::{LoginProvider, Refusal, is_session};
 use everstep_base::listener::Client;
 use serde::Deserialize;
 use tonic::Status;

@@ -2,7 +2,7 @@
 //! images become links instead of being loaded.
 
 use maud::{Markup, PreEscaped};
-use pulldown_cmark::{html, Alignment, CodeBlockKind, Event, HeadingLevel, Options, Parser, Tag, TagEnd};
+use pulldown_cmark::{Alignment, CodeBlockKind, Event, HeadingLevel, Options, Parser, Tag, TagEnd, html};
 use statemachine::text::truncate;
 
 /// Markdown beyond this size is not rendered. It is Temporal's limit for the details in user metadata.

@@ -3,15 +3,15 @@
 
 use std::sync::Arc;
 
+use axum::Extension;
 use axum::body::HttpBody;
 use axum::extract::Request;
 use axum::middleware::Next;
 use axum::response::Response;
-use axum::Extension;
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
 
-use super::api::Api;
 use super::User;
+use super::api::Api;
 
 /// The node's memory for each turn.
 const BYTES_PER_TURN: usize = 128 << 20;

@@ -7,13 +7,13 @@
 use axum::http::header::SET_COOKIE;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Redirect, Response};
-use maud::{html, Markup};
+use maud::{Markup, html};
 use percent_encoding::percent_decode_str;
 use statemachine::text::truncate;
 
 use super::frame::visible;
 use super::headers::{cookie, is_from_script};
-use super::link::{encode, Link};
+use super::link::{Link, encode};
 
 const COOKIE: &str = "everstep-notice";
 /// Maximum size of a message in the notice cookie. It still fits after percent-encoding, which can triple its size.

@@ -1,8 +1,8 @@
 //! Maps the web UI's URLs to page handlers.
 
+use axum::Router;
 use axum::extract::DefaultBodyLimit;
 use axum::routing::{get, post};
-use axum::Router;
 
 use super::login::Login;
 use super::pages::{

@@ -4,10 +4,10 @@ mod guards;
 
 use std::collections::BTreeMap;
 
-use axum::body::{to_bytes, Body};
+use axum::body::{Body, to_bytes};
 use axum::http::StatusCode;
-use everstep_auth::testing::{Keys, KEY};
 use everstep_auth::Authenticator;
+use everstep_auth::testing::{KEY, Keys};
 use everstep_reads::attention::{Attention, Reason, StuckRun};
 use everstep_reads::pending::{FailureMessage, Pending};
 use everstep_reads::trend::Trend;
@@ -17,8 +17,8 @@ use proto::everstep::batch::v1::Job;
 use proto::temporal::api::activity::v1::{ActivityExecutionInfo, ActivityExecutionListInfo};
 use proto::temporal::api::batch::v1::BatchOperationInfo;
 use proto::temporal::api::common::v1::{WorkflowExecution, WorkflowType};
-use proto::temporal::api::deployment::v1::worker_deployment_info::WorkerDeploymentVersionSummary;
 use proto::temporal::api::deployment::v1::WorkerDeploymentInfo;
+use proto::temporal::api::deployment::v1::worker_deployment_info::WorkerDeploymentVersionSummary;
 use proto::temporal::api::enums::v1::{EventType, WorkflowExecutionStatus};
 use proto::temporal::api::failure::v1::Failure;
 use proto::temporal::api::history::v1::history_event::Attributes;

@@ -24,7 +24,7 @@ use std::time::Duration;
 use futures::stream;
 use proto::temporal::api::common::v1::{Payload, Payloads};
 use proto::temporal::api::update::v1::{Input, Request as Update};
-use proto::temporal::api::workflowservice::v1::execute_multi_operation_request::{operation, Operation};
+use proto::temporal::api::workflowservice::v1::execute_multi_operation_request::{Operation, operation};
 use proto::temporal::api::workflowservice::v1::{
     ExecuteMultiOperationRequest, GetSystemInfoRequest, PollWorkflowTaskQueueRequest,
     RespondWorkflowTaskCompletedRequest, UpdateWorkflowExecutionRequest,
@@ -32,13 +32,13 @@ use proto::temporal::api::workflowservice::v1::{
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-use tonic::codec::CompressionEncoding;
 use tonic::Code;
+use tonic::codec::CompressionEncoding;
+use tonic_reflection::pb::v1::ServerReflectionRequest;
 use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
 use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
-use tonic_reflection::pb::v1::ServerReflectionRequest;
 
-use crate::support::{node, queue, start, start_request, Client};
+use crate::support::{Client, node, queue, start, start_request};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_task_token_is_refused_in_another_namespace() {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use everstep::config::Config;
 use everstep::node::Node;
+use proto::Message;
 use proto::everstep::archive::v1::archive_service_client::ArchiveServiceClient;
 use proto::everstep::archive::v1::{
     EraseFromArchiveRequest, FlushArchiveRequest, PruneArchiveRequest, VerifyArchiveRequest, VerifyArchiveResponse,
@@ -13,12 +14,11 @@ use proto::temporal::api::common::v1::{Payload, Payloads, WorkflowExecution};
 use proto::temporal::api::enums::v1::ArchivalState::{self, Disabled, Enabled, Unspecified};
 use proto::temporal::api::namespace::v1::NamespaceConfig;
 use proto::temporal::api::workflowservice::v1 as service;
-use proto::Message;
 use testkit::TempDir;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use crate::support::{node, start_request, terminate, until, Client};
+use crate::support::{Client, node, start_request, terminate, until};
 
 struct Archived {
     _node: Node,

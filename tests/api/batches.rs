@@ -5,8 +5,8 @@ use proto::temporal::api::batch::v1::{
     BatchOperationCancelActivities, BatchOperationCancellation, BatchOperationDeleteActivities, BatchOperationDeletion,
     BatchOperationReset, BatchOperationSignal, BatchOperationTermination,
 };
-use proto::temporal::api::command::v1::{command::Attributes, Command};
-use proto::temporal::api::common::v1::{reset_options, ActivityType, Execution, ResetOptions, WorkflowExecution};
+use proto::temporal::api::command::v1::{Command, command::Attributes};
+use proto::temporal::api::common::v1::{ActivityType, Execution, ResetOptions, WorkflowExecution, reset_options};
 use proto::temporal::api::enums::v1::{
     BatchOperationState as State, BatchOperationType, CommandType, EventType, ExecutionType,
 };
@@ -14,7 +14,7 @@ use proto::temporal::api::workflowservice::v1::start_batch_operation_request::Op
 use proto::temporal::api::workflowservice::v1::*;
 use tonic::Code;
 
-use crate::support::{node, queue, start, start_request, terminate, until, Client};
+use crate::support::{Client, node, queue, start, start_request, terminate, until};
 
 /// Raises the batch rate limit, because jobs slow down to a fiftieth of it while the machine is busy, for example with
 /// other tests.

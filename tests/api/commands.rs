@@ -10,7 +10,7 @@ use everstep::tls::Folder;
 use proto::temporal::api::workflowservice::v1::GetSystemInfoRequest;
 use serde_json::Value;
 
-use crate::support::{until, Client};
+use crate::support::{Client, until};
 
 const PEER_TLS: &str = "[peer_tls]\ncertificate = 'certs/node-1.pem'\nkey = 'certs/node-1.key'\nca = 'certs/ca.pem'\n";
 
@@ -160,6 +160,16 @@ async fn certificates_and_keys_are_managed_with_json_and_the_environment() {
     assert_eq!(json(&mut key(&format!("revoke {id}")))["revoked"], true);
     let (is_created, _, errors) = run(&mut key("create ci -p default:read,defualt:write,temporal-system:read"));
     assert!(is_created && errors.matches("warning").count() == 1 && errors.contains("\"defualt\""), "{errors}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn empty_tls_variables_count_as_unset() {
+    let folder = testkit::tempdir();
+    let server = Server::start(folder.path(), 1, "");
+    server.logs(" serving ").await;
+    let mut command = everstep(folder.path(), &format!("key list --address {}", server.peer));
+    command.envs(["CA", "CERT", "KEY", "NAME"].map(|name| (format!("EVERSTEP_TLS_{name}"), "")));
+    assert_eq!(json(&mut command), Value::Array(Vec::new()));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -12,14 +12,14 @@ use proto::temporal::api::nexus::v1::request;
 use proto::temporal::api::nexusservices::workerservice::v1::ExecuteCommandsRequest;
 use proto::temporal::api::protocol::v1 as protocol;
 use proto::temporal::api::update::v1 as update;
-use proto::temporal::api::worker::v1::{worker_command, CancelActivityCommand};
+use proto::temporal::api::worker::v1::{CancelActivityCommand, worker_command};
 use proto::temporal::api::workflowservice::v1::{self as service, RespondWorkflowTaskCompletedRequest as Completion};
 use testkit::TempDir;
 use tokio::task::JoinHandle;
 use tonic::Code;
 
 use crate::newer_fields::{execution, history, poll_request, take_task};
-use crate::support::{node, queue, start, terminate, until, Client};
+use crate::support::{Client, node, queue, start, terminate, until};
 
 /// Starts a node, and on it the workflow `order`.
 async fn started(change: impl FnOnce(&mut Config)) -> (TempDir, Node, Client) {

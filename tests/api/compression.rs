@@ -4,7 +4,7 @@ use proto::temporal::api::common::v1::{Payload, Payloads, WorkflowExecution};
 use proto::temporal::api::workflowservice::v1::GetWorkflowExecutionHistoryRequest;
 use tonic::codec::CompressionEncoding;
 
-use crate::support::{node, start_request, Client};
+use crate::support::{Client, node, start_request};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn responses_are_gzipped_only_for_clients_that_send_gzip() {

@@ -6,7 +6,7 @@ use statemachine::concurrency::concurrency_service_client::ConcurrencyServiceCli
 use statemachine::concurrency::{DescribeConcurrencyRequest, Execution, Limit, UpdateConcurrencyRequest};
 use statemachine::visibility::attributes::WAITS_FOR;
 
-use crate::support::{node, queue, terminate, with_priority, Client};
+use crate::support::{Client, node, queue, terminate, with_priority};
 
 fn set(per_key: u32, keys: impl IntoIterator<Item = String>) -> UpdateConcurrencyRequest {
     let set = Some(Limit { total: None, per_key: Some(per_key), keys: keys.into_iter().map(|key| (key, 2)).collect() });

@@ -12,10 +12,10 @@ use proto::temporal::api::failure::v1::failure::FailureInfo;
 use proto::temporal::api::failure::v1::{ApplicationFailureInfo, Failure};
 use proto::temporal::api::history::v1::history_event::Attributes as Event;
 use proto::temporal::api::protocol::v1::Message;
-use proto::temporal::api::update::v1::{outcome, Acceptance, Input, Meta, Outcome, Request, Response, WaitPolicy};
+use proto::temporal::api::update::v1::{Acceptance, Input, Meta, Outcome, Request, Response, WaitPolicy, outcome};
 use proto::temporal::api::workflowservice::v1 as service;
 
-use crate::support::{node, queue, start_request, Client};
+use crate::support::{Client, node, queue, start_request};
 
 const DEEP: usize = 150;
 

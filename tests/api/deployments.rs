@@ -9,7 +9,7 @@ use proto::temporal::api::enums::v1::{
     DescribeTaskQueueMode, TaskQueueType, VersioningBehavior, WorkerDeploymentVersionStatus as Status,
     WorkerVersioningMode,
 };
-use proto::temporal::api::schedule::v1::{schedule_action, Schedule, ScheduleAction};
+use proto::temporal::api::schedule::v1::{Schedule, ScheduleAction, schedule_action};
 use proto::temporal::api::taskqueue::v1::TaskQueueVersionSelection;
 use proto::temporal::api::workflow::v1::versioning_override::{Override, PinnedOverride, PinnedOverrideBehavior};
 use proto::temporal::api::workflow::v1::{NewWorkflowExecutionInfo, VersioningOverride, WorkflowExecutionOptions};
@@ -17,7 +17,7 @@ use proto::temporal::api::workflowservice::v1::start_batch_operation_request::Op
 use proto::temporal::api::workflowservice::v1::*;
 use tonic::Code;
 
-use crate::support::{node, queue, start, terminate, until, Client};
+use crate::support::{Client, node, queue, start, terminate, until};
 
 fn impatient(config: &mut Config) {
     config.frontend.poll_timeout = Duration::from_secs(2);

@@ -1,16 +1,16 @@
 //! Tests raw histories: encoded event batches that the client decodes itself.
 
-use everstep::config::{dynamic, Config};
+use everstep::config::{Config, dynamic};
 use everstep::node::Node;
+use proto::Message;
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::enums::v1::{EncodingType, HistoryEventFilterType};
 use proto::temporal::api::history::v1::History;
 use proto::temporal::api::workflowservice::v1::{
     GetWorkflowExecutionHistoryRequest, GetWorkflowExecutionHistoryResponse, GetWorkflowExecutionHistoryReverseRequest,
 };
-use proto::Message;
 
-use crate::support::{node, start, terminate, Client};
+use crate::support::{Client, node, start, terminate};
 
 async fn with_raw_history(directory: &std::path::Path) -> (Node, Client) {
     let on = |config: &mut Config| {

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use everstep::api::http::bindings::{find, BINDINGS};
+use everstep::api::http::bindings::{BINDINGS, find};
 use everstep::client::TlsFlags;
 use everstep::config::{Config, Permission, Tls};
 use everstep::node::Node;
@@ -13,7 +13,7 @@ use http::Request;
 use http_body_util::{BodyExt, Full};
 use hyper_util::rt::TokioIo;
 use proto::temporal::api::workflowservice::v1::PollWorkflowTaskQueueRequest;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use testkit::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -22,7 +22,7 @@ use tonic::transport::Endpoint;
 use tower::ServiceExt;
 
 use crate::permissions::create_key;
-use crate::support::{node, queue, until, Client};
+use crate::support::{Client, node, queue, until};
 
 const WORKFLOWS: &str = "/api/v1/namespaces/default/workflows";
 const ORDER: &str = r#""workflowType": {"name": "order"}, "taskQueue": {"name": "orders"}"#;

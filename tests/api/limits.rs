@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use everstep::cluster::Target;
+use proto::Message;
 use proto::google::rpc;
 use proto::temporal::api::common::v1::{Payload, Payloads, WorkflowExecution};
 use proto::temporal::api::enums::v1::{
@@ -16,13 +17,12 @@ use proto::temporal::api::workflowservice::v1::{
     CountWorkflowExecutionsRequest, PollWorkflowExecutionUpdateRequest, PollWorkflowTaskQueueRequest,
     QueryWorkflowRequest, RespondWorkflowTaskCompletedRequest, UpdateWorkflowExecutionRequest,
 };
-use proto::Message;
 use statemachine::op::op::Kind;
 use statemachine::op::{Op, SetNamespaceLimits};
 use tokio::task::JoinHandle;
 use tonic::{Code, Status};
 
-use crate::support::{node, queue, start, start_request, terminate, Client};
+use crate::support::{Client, node, queue, start, start_request, terminate};
 
 /// Returns the cause and scope in a ResourceExhausted error's details, and the cause in its metadata.
 fn cause(status: &Status) -> (i32, i32, Option<String>) {

@@ -7,7 +7,7 @@ use proto::temporal::api::workflowservice::v1::{
 };
 use statemachine::tables::postings_made;
 
-use crate::support::{node, start, terminate, until, Client};
+use crate::support::{Client, node, start, terminate, until};
 
 async fn listed(client: &mut Client, query: &str) -> Vec<String> {
     let request =

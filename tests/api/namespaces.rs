@@ -6,8 +6,8 @@ use everstep::cluster::Target;
 use everstep::node::Node;
 use proto::temporal::api::enums::v1::NamespaceState;
 use proto::temporal::api::namespace::v1::{BadBinaries, BadBinaryInfo, NamespaceConfig, UpdateNamespaceInfo};
-use proto::temporal::api::operatorservice::v1::operator_service_client::OperatorServiceClient;
 use proto::temporal::api::operatorservice::v1::DeleteNamespaceRequest;
+use proto::temporal::api::operatorservice::v1::operator_service_client::OperatorServiceClient;
 use proto::temporal::api::replication::v1::NamespaceReplicationConfig;
 use proto::temporal::api::workflowservice::v1::{
     DescribeNamespaceRequest, ListNamespacesRequest, PollWorkflowTaskQueueRequest, RegisterNamespaceRequest,
@@ -17,7 +17,7 @@ use statemachine::state::Run;
 use statemachine::tables;
 use tonic::Code;
 
-use crate::support::{node, queue, start, start_request, terminate, until, Client};
+use crate::support::{Client, node, queue, start, start_request, terminate, until};
 
 const HOUR: i64 = 3600 * 1_000_000_000;
 

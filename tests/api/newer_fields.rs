@@ -1,5 +1,6 @@
 //! Tests the fields that Temporal 1.31 lacks, so that no golden scenario has them: each is honoured, or refused by name.
 
+use proto::Message;
 use proto::temporal::api::command::v1::command::Attributes;
 use proto::temporal::api::command::v1::{Command, ScheduleActivityTaskCommandAttributes};
 use proto::temporal::api::common::v1::payload::ExternalPayloadDetails;
@@ -8,14 +9,13 @@ use proto::temporal::api::enums::v1::{CommandType, EventType, TaskQueueType, Wor
 use proto::temporal::api::errordetails::v1::WorkflowExecutionAlreadyStartedFailure;
 use proto::temporal::api::history::v1::history_event::Attributes as Event;
 use proto::temporal::api::nexus::v1::PropagatedSerializationContext;
-use proto::temporal::api::session::v1::activity_session_options::Placement;
 use proto::temporal::api::session::v1::ActivitySessionOptions;
+use proto::temporal::api::session::v1::activity_session_options::Placement;
 use proto::temporal::api::taskqueue::v1::ConcurrencyLimit;
 use proto::temporal::api::workflowservice::v1::{self as service, update_task_queue_config_request as update};
-use proto::Message;
 use tonic::Code;
 
-use crate::support::{node, queue, start, start_request, terminate, Client};
+use crate::support::{Client, node, queue, start, start_request, terminate};
 
 pub(crate) fn execution() -> Option<WorkflowExecution> {
     Some(WorkflowExecution { workflow_id: "order".into(), run_id: String::new() })

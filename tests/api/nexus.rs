@@ -6,10 +6,10 @@ use std::net::SocketAddr;
 use everstep::config::{AllowedAddress, Config};
 use everstep::node::Node;
 use prost::Message;
-use proto::everstep::admin::v1::admin_client::AdminClient;
 use proto::everstep::admin::v1::AllowCallersRequest;
+use proto::everstep::admin::v1::admin_client::AdminClient;
 use proto::everstep::nexus::v1::AllowCallers;
-use proto::temporal::api::common::v1::{callback, ActivityType, Callback, Payload, Payloads, WorkflowExecution};
+use proto::temporal::api::common::v1::{ActivityType, Callback, Payload, Payloads, WorkflowExecution, callback};
 use proto::temporal::api::enums::v1::{
     NexusOperationWaitStage, TaskQueueType, UpdateWorkflowExecutionLifecycleStage, WorkflowIdConflictPolicy,
 };
@@ -17,7 +17,7 @@ use proto::temporal::api::failure::v1::Failure;
 use proto::temporal::api::nexus::v1::endpoint_target::{External, Variant as Target, Worker};
 use proto::temporal::api::nexus::v1::start_operation_response::{Async, Sync, Variant as Started};
 use proto::temporal::api::nexus::v1::{
-    request, response, EndpointSpec, EndpointTarget, Response, StartOperationRequest, StartOperationResponse,
+    EndpointSpec, EndpointTarget, Response, StartOperationRequest, StartOperationResponse, request, response,
 };
 use proto::temporal::api::operatorservice::v1::operator_service_client::OperatorServiceClient;
 use proto::temporal::api::operatorservice::v1::{CreateNexusEndpointRequest, DeleteNamespaceRequest};
@@ -27,11 +27,11 @@ use proto::temporal::api::workflow::v1::OnConflictOptions;
 use proto::temporal::api::workflowservice::v1 as service;
 use proto::temporal::api::workflowservice::v1::poll_nexus_operation_execution_response::Outcome;
 use testkit::TempDir;
-use tonic::transport::Channel;
 use tonic::Code;
+use tonic::transport::Channel;
 
 use crate::http::send;
-use crate::support::{node, queue, start, start_request, terminate, until, Client};
+use crate::support::{Client, node, queue, start, start_request, terminate, until};
 
 /// A node whose endpoint `ep` leads to the task queue `nx` of the namespace `other`.
 struct Server {

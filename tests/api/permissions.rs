@@ -6,7 +6,7 @@ use everstep::auth::ApiKey;
 use everstep::cluster::Target;
 use everstep::node::Node;
 use prost_reflect::{DescriptorPool, DynamicMessage, MethodDescriptor, Value};
-use proto::everstep::key::v1::{op, Create, Key, Op as KeyOp, Revoke};
+use proto::everstep::key::v1::{Create, Key, Op as KeyOp, Revoke, op};
 use proto::temporal::api::command::v1::command::Attributes;
 use proto::temporal::api::command::v1::{Command, SignalExternalWorkflowExecutionCommandAttributes};
 use proto::temporal::api::common::v1::WorkflowExecution;
@@ -14,14 +14,14 @@ use proto::temporal::api::enums::v1::CommandType;
 use proto::temporal::api::workflowservice::v1::{
     GetSystemInfoRequest, ListNamespacesRequest, PollWorkflowTaskQueueRequest, RespondWorkflowTaskCompletedRequest,
 };
-use statemachine::op::{op::Kind, Op};
+use statemachine::op::{Op, op::Kind};
 use tokio::time::Instant;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 use tonic_prost::ProstCodec;
 
-use crate::support::{node, queue, start_request, Client};
+use crate::support::{Client, node, queue, start_request};
 
 const UNAUTHORIZED: &str = "Request unauthorized.";
 

@@ -9,7 +9,7 @@ use proto::temporal::api::workflowservice::v1::{
 };
 use tonic::Code;
 
-use crate::support::{node, queue, start_request, Client};
+use crate::support::{Client, node, queue, start_request};
 
 fn delayed(workflow_id: &str, seconds: i64) -> StartWorkflowExecutionRequest {
     let workflow_start_delay = Some(prost_types::Duration { seconds, nanos: 0 });

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use proto::temporal::api::command::v1::{command::Attributes, Command, ScheduleActivityTaskCommandAttributes};
+use proto::temporal::api::command::v1::{Command, ScheduleActivityTaskCommandAttributes, command::Attributes};
 use proto::temporal::api::common::v1::ActivityType;
 use proto::temporal::api::enums::v1::{CommandType, DescribeTaskQueueMode, RateLimitSource, TaskQueueType};
 use proto::temporal::api::taskqueue::v1::{RateLimit, TaskQueueMetadata};
@@ -14,7 +14,7 @@ use proto::temporal::api::workflowservice::v1::{
     RecordWorkerHeartbeatRequest, RespondWorkflowTaskCompletedRequest, UpdateTaskQueueConfigRequest,
 };
 
-use crate::support::{node, queue, until, with_priority, Client};
+use crate::support::{Client, node, queue, until, with_priority};
 
 async fn describe(client: &mut Client, request: DescribeTaskQueueRequest) -> DescribeTaskQueueResponse {
     let request = DescribeTaskQueueRequest { namespace: "default".into(), task_queue: queue("orders"), ..request };

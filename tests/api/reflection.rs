@@ -11,10 +11,10 @@ const SERVICE: &str = "temporal.api.workflowservice.v1.WorkflowService";
 /// Returns the service names and the WorkflowService's method names, as reported by one version of the reflection API.
 macro_rules! asked {
     ($version:ident, $channel:expr) => {{
+        use tonic_reflection::pb::$version::ServerReflectionRequest;
         use tonic_reflection::pb::$version::server_reflection_client::ServerReflectionClient;
         use tonic_reflection::pb::$version::server_reflection_request::MessageRequest;
         use tonic_reflection::pb::$version::server_reflection_response::MessageResponse;
-        use tonic_reflection::pb::$version::ServerReflectionRequest;
         let ask =
             |message_request| ServerReflectionRequest { message_request: Some(message_request), ..Default::default() };
         let asked = [

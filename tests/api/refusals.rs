@@ -5,7 +5,7 @@ use std::time::Duration;
 use everstep::auth::ApiKey;
 use everstep::config::Config;
 use everstep::node::Node;
-use proto::everstep::key::v1::{op, Revoke};
+use proto::everstep::key::v1::{Revoke, op};
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::enums::v1::HistoryEventFilterType;
 use proto::temporal::api::workflowservice::v1::{
@@ -14,12 +14,12 @@ use proto::temporal::api::workflowservice::v1::{
 };
 use serde_json::Value;
 use tokio::net::TcpListener;
+use tonic::Code;
 use tonic::codec::CompressionEncoding;
 use tonic::transport::Endpoint;
-use tonic::Code;
 
 use crate::permissions::{change, create_key, with_key};
-use crate::support::{node, queue, start_request, until, Client};
+use crate::support::{Client, node, queue, start_request, until};
 
 /// A JWT with the header `{"alg":"RS256","kid":"1"}`, no claims and an invalid signature.
 const TOKEN: &str = "eyJhbGciOiJSUzI1NiIsImtpZCI6IjEifQ.e30.AAAA";

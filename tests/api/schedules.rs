@@ -13,11 +13,11 @@ use proto::temporal::api::workflowservice::v1::{
     CountSchedulesRequest, CreateScheduleRequest, DeleteScheduleRequest, DescribeScheduleRequest, ListSchedulesRequest,
     PatchScheduleRequest, UpdateScheduleRequest,
 };
-use statemachine::op::{op::Kind, Op};
+use statemachine::op::{Op, op::Kind};
 use statemachine::time_zones::examples;
 use tonic::Code;
 
-use crate::support::{node, queue, terminate, until, Client};
+use crate::support::{Client, node, queue, terminate, until};
 
 fn every(seconds: i64) -> Option<Schedule> {
     let workflow = NewWorkflowExecutionInfo {

@@ -5,8 +5,8 @@ use proto::temporal::api::workflowservice::v1::ListWorkflowExecutionsRequest;
 use serde_json::json;
 use tonic::Status;
 
-use crate::settings::probe::{request, Probe};
-use crate::support::{node, Client};
+use crate::settings::probe::{Probe, request};
+use crate::support::{Client, node};
 
 async fn ids(probe: &Probe, query: &str) -> Result<String, Status> {
     let mut request: ListWorkflowExecutionsRequest = probe.request(json!({"query": query, "pageSize": 2})).into_inner();

@@ -2,19 +2,19 @@
 
 use std::time::Duration;
 
-use proto::temporal::api::activity::v1::activity_execution_outcome::Value;
 use proto::temporal::api::activity::v1::ActivityExecutionInfo;
+use proto::temporal::api::activity::v1::activity_execution_outcome::Value;
 use proto::temporal::api::command::v1::command::Attributes;
 use proto::temporal::api::command::v1::{Command, ScheduleActivityTaskCommandAttributes};
 use proto::temporal::api::common::v1::{
-    callback, link, ActivityType, Callback, Payload, Payloads, RetryPolicy, WorkflowExecution,
+    ActivityType, Callback, Payload, Payloads, RetryPolicy, WorkflowExecution, callback, link,
 };
 use proto::temporal::api::enums::v1::{ActivityExecutionStatus, CommandType, PendingActivityState, RetryState};
 use proto::temporal::api::failure::v1::Failure;
 use proto::temporal::api::workflowservice::v1 as service;
 use tonic::Code;
 
-use crate::support::{node, queue, start, Client};
+use crate::support::{Client, node, queue, start};
 
 fn start_request(activity_id: &str) -> service::StartActivityExecutionRequest {
     service::StartActivityExecutionRequest {

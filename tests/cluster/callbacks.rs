@@ -2,8 +2,8 @@
 //! the delivery, and only once if the leader changes as planned.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use axum::body::Bytes;
@@ -19,7 +19,7 @@ use proto::temporal::api::workflowservice::v1::workflow_service_client::Workflow
 use proto::temporal::api::workflowservice::v1::{
     DescribeWorkflowExecutionRequest, StartWorkflowExecutionRequest, TerminateWorkflowExecutionRequest,
 };
-use tokio::time::{sleep, Instant};
+use tokio::time::{Instant, sleep};
 use tonic::transport::{Channel, Endpoint};
 
 use crate::dev::Cluster;

@@ -12,8 +12,8 @@ use everstep::client::ApiConnector;
 use proto::everstep::admin::v1::admin_client::AdminClient;
 use proto::everstep::admin::v1::{ClusterStatusRequest, ClusterStatusResponse};
 use serde::Deserialize;
-use testkit::free_address;
 use testkit::TempDir;
+use testkit::free_address;
 use tonic::transport::Endpoint;
 
 const TIMEOUT: Duration = Duration::from_secs(60);

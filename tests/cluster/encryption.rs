@@ -5,12 +5,12 @@ use std::time::Duration;
 use everstep::client::TlsFlags;
 use everstep::config::Config;
 use everstep::node::Node;
-use everstep::tls::{create_files, CreatedFiles};
+use everstep::tls::{CreatedFiles, create_files};
 use futures::future::{join_all, try_join_all};
-use proto::everstep::admin::v1::admin_client::AdminClient;
 use proto::everstep::admin::v1::ClusterStatusRequest;
-use proto::temporal::api::workflowservice::v1::workflow_service_client::WorkflowServiceClient;
+use proto::everstep::admin::v1::admin_client::AdminClient;
 use proto::temporal::api::workflowservice::v1::GetSystemInfoRequest;
+use proto::temporal::api::workflowservice::v1::workflow_service_client::WorkflowServiceClient;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Endpoint;
 

@@ -7,11 +7,11 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use everstep::chaos::{verify, Journal, Load, Worker};
+use everstep::chaos::{Journal, Load, Worker, verify};
 
-use super::dev::{self, Cluster};
-use super::process::{everstep, everstep_at, Process};
 use super::LANES;
+use super::dev::{self, Cluster};
+use super::process::{Process, everstep, everstep_at};
 
 /// Mount option for the small test file system. It must hold a node's data and the free space reserve of 64 MiB.
 const DISK: &str = "size=400m";

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use everstep::cluster::{problems, Target};
+use everstep::cluster::{Target, problems};
 use everstep::node::Node;
 use futures::future::{join_all, try_join_all};
+use proto::grpc::health::v1::HealthCheckRequest;
 use proto::grpc::health::v1::health_check_response::ServingStatus;
 use proto::grpc::health::v1::health_client::HealthClient;
-use proto::grpc::health::v1::HealthCheckRequest;
-use tokio::time::{timeout, Instant};
+use tokio::time::{Instant, timeout};
 
 use super::in_process::{configs, start};
 use super::process::Process;

@@ -10,7 +10,7 @@ use everstep::matching::{PollRequest, PollResult, Topology};
 use everstep::node::Node;
 use futures::future::{join_all, try_join_all};
 use statemachine::{QueueKey, TaskType};
-use tokio::time::{sleep, Instant};
+use tokio::time::{Instant, sleep};
 
 use crate::in_process::{configs, soon, start};
 

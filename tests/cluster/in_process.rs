@@ -5,14 +5,14 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use everstep::cluster::{Router, Target, SYSTEM_SHARD};
+use everstep::cluster::{Router, SYSTEM_SHARD, Target};
 use everstep::config::{Config, NamespaceSeed, Peer};
 use everstep::node::Node;
 use futures::future::{join_all, try_join_all};
 use proto::temporal::api::common::v1::WorkflowType;
 use proto::temporal::api::taskqueue::v1::TaskQueue;
 use proto::temporal::api::workflowservice::v1::{RegisterNamespaceRequest, StartWorkflowExecutionRequest};
-use statemachine::op::{answer, op::Kind, NamespaceMetadata, Op, RegisterNamespace, StartWorkflow};
+use statemachine::op::{NamespaceMetadata, Op, RegisterNamespace, StartWorkflow, answer, op::Kind};
 use statemachine::{state, tables};
 use testkit::free_address;
 use tokio::time::Instant;

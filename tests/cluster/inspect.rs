@@ -4,8 +4,8 @@ use std::process::Command;
 
 use proto::temporal::api::common::v1::{Payload, Payloads, WorkflowType};
 use proto::temporal::api::taskqueue::v1::TaskQueue;
-use proto::temporal::api::workflowservice::v1::workflow_service_client::WorkflowServiceClient;
 use proto::temporal::api::workflowservice::v1::StartWorkflowExecutionRequest;
+use proto::temporal::api::workflowservice::v1::workflow_service_client::WorkflowServiceClient;
 use serde_json::Value;
 
 use crate::process::Process;

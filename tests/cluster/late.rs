@@ -7,11 +7,11 @@
 
 use everstep::config::{Config, NamespaceSeed, Peer};
 use everstep::node::Node;
+use proto::Message;
 use proto::everstep::peer::v1::cluster_client::ClusterClient;
 use proto::everstep::peer::v1::propose_response::Outcome;
 use proto::everstep::peer::v1::{NumberedProposal, OutcomeFrame, ProposalFrame, ProposeRequest};
 use proto::temporal::api::workflowservice::v1::RegisterNamespaceRequest;
-use proto::Message;
 use statemachine::op::op::Kind;
 use statemachine::op::{Op, RegisterNamespace};
 use testkit::free_address;

@@ -40,7 +40,7 @@ mod traces;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use everstep::chaos::{verify, Journal, Load, Worker};
+use everstep::chaos::{Journal, Load, Worker, verify};
 
 /// Number of concurrent clients that generate load.
 const LANES: usize = 6;

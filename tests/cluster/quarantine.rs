@@ -7,7 +7,7 @@ use std::process::Command as Program;
 use std::sync::Arc;
 use std::time::Duration;
 
-use everstep::chaos::{verify, Journal, Load, Site, Worker};
+use everstep::chaos::{Journal, Load, Site, Worker, verify};
 use proto::temporal::api::command::v1::command::Attributes;
 use proto::temporal::api::command::v1::*;
 use proto::temporal::api::common::v1::{WorkflowExecution, WorkflowType};
@@ -21,7 +21,7 @@ use tonic::{Code, Status};
 
 use super::in_process::configs_of;
 use super::process::Process;
-use super::{dev, LANES};
+use super::{LANES, dev};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 const PLANTED: [(&str, &str); 1] =
@@ -64,11 +64,7 @@ impl Cluster {
         let output =
             program.args(line.split(' ')).args(["--address", &self.peers.join(",")]).output().expect("it runs");
         let text = format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-        if output.status.success() {
-            Ok(text)
-        } else {
-            Err(text)
-        }
+        if output.status.success() { Ok(text) } else { Err(text) }
     }
 
     fn status(&self) -> Value {

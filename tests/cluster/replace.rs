@@ -4,11 +4,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use everstep::chaos::{verify, Journal, Load, Worker};
+use everstep::chaos::{Journal, Load, Worker, verify};
 
-use super::dev::{self, Cluster};
-use super::process::{everstep, Process};
 use super::LANES;
+use super::dev::{self, Cluster};
+use super::process::{Process, everstep};
 
 const NEW: u64 = 4;
 const TIMEOUT: Duration = Duration::from_secs(60);

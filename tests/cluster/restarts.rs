@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use everstep::node::Node;
 use futures::future::join_all;
-use proto::everstep::admin::v1::admin_client::AdminClient;
 use proto::everstep::admin::v1::GreetRequest;
+use proto::everstep::admin::v1::admin_client::AdminClient;
+use proto::grpc::health::v1::HealthCheckRequest;
 use proto::grpc::health::v1::health_check_response::ServingStatus;
 use proto::grpc::health::v1::health_client::HealthClient;
-use proto::grpc::health::v1::HealthCheckRequest;
-use proto::temporal::api::operatorservice::v1::operator_service_client::OperatorServiceClient;
 use proto::temporal::api::operatorservice::v1::DeleteNamespaceRequest;
-use proto::temporal::api::workflowservice::v1::workflow_service_client::WorkflowServiceClient;
+use proto::temporal::api::operatorservice::v1::operator_service_client::OperatorServiceClient;
 use proto::temporal::api::workflowservice::v1::DescribeNamespaceRequest;
+use proto::temporal::api::workflowservice::v1::workflow_service_client::WorkflowServiceClient;
 use tonic::Code;
 
 use crate::dev::Cluster;

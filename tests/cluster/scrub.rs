@@ -6,7 +6,7 @@ use futures::future::{join_all, try_join_all};
 use tokio::process::Command;
 use tokio_util::sync::CancellationToken;
 
-use crate::in_process::{configs, starts, TIMEOUT};
+use crate::in_process::{TIMEOUT, configs, starts};
 use crate::process::Process;
 
 #[tokio::test(flavor = "multi_thread")]

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use everstep::cluster::{RouteError, Target};
 use everstep::node::Node;
-use statemachine::op::{op::Kind, AssignSlots};
+use statemachine::op::{AssignSlots, op::Kind};
 use statemachine::{slot_of, tables};
-use tokio::time::{sleep, Instant};
+use tokio::time::{Instant, sleep};
 
 use crate::in_process::{configs_of, soon, start};
 

@@ -5,7 +5,7 @@ use futures::future::{join_all, try_join_all};
 use serde_json::Value;
 use tokio::process::Command;
 
-use crate::in_process::{configs, TIMEOUT};
+use crate::in_process::{TIMEOUT, configs};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn splits_are_rehearsed_made_and_canceled() {

@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
-use everstep::cluster::{Router, Target, SYSTEM_SHARD};
+use everstep::cluster::{Router, SYSTEM_SHARD, Target};
 use everstep::node::Node;
 use futures::future::{join_all, try_join_all};
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::namespace::v1::NamespaceConfig;
 use proto::temporal::api::workflowservice::v1::{TerminateWorkflowExecutionRequest, UpdateNamespaceRequest};
-use statemachine::op::{op::Kind, NamespaceMetadata, Op, TerminateWorkflow, UpdateNamespace};
+use statemachine::op::{NamespaceMetadata, Op, TerminateWorkflow, UpdateNamespace, op::Kind};
 use statemachine::state::Namespace;
 use statemachine::tables;
 

@@ -6,7 +6,7 @@ use everstep::cluster::Target;
 use everstep::node::Node;
 use futures::future::{join_all, try_join_all};
 use serde_json::Value;
-use statemachine::op::{op::Kind, Op};
+use statemachine::op::{Op, op::Kind};
 use statemachine::time_zones::{examples, rows};
 use tokio::process::Command;
 

@@ -9,10 +9,10 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{bail, ensure, Context, Result};
+use anyhow::{Context, Result, bail, ensure};
 use formats::{Change, Entry, Recording, Shard, Stretch};
 use prost::Message;
-use rocksdb::{Direction, IteratorMode, Options, DB};
+use rocksdb::{DB, Direction, IteratorMode, Options};
 
 /// Interval between two readings of the rows. A node flushes at most once a second.
 const READ_INTERVAL: Duration = Duration::from_millis(200);

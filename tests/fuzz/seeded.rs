@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 use std::panic;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::seeds;
-use crate::targets::{Target, TARGETS};
+use crate::targets::{TARGETS, Target};
 
 pub fn run(name: &str) {
     let target: &Target = TARGETS.iter().find(|target| target.name == name).expect("the table names it");

@@ -1,6 +1,6 @@
 //! Inputs that need no fuzzer: the seeds of a target, and random changes of them.
 
-use percent_encoding::{percent_decode_str, percent_encode, AsciiSet, CONTROLS};
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, percent_encode};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
@@ -9,8 +9,7 @@ use crate::input::SEPARATOR;
 use crate::targets::Target;
 
 /// What parsers tend to stumble over: characters of several bytes, signs, quotes, and numbers at the limits of their types.
-const TOKENS: &str =
-    "é 日 😀 µ İ \u{a0} \0 \n \t - + . , : / % * ' \" \\ ( ) [ ] 0 60 2147483648 4294967296 9223372036854775807 \
+const TOKENS: &str = "é 日 😀 µ İ \u{a0} \0 \n \t - + . , : / % * ' \" \\ ( ) [ ] 0 60 2147483648 4294967296 9223372036854775807 \
                       18446744073709551615 340282366920938463463374607431768211455 1e999";
 
 /// Returns the inputs in a target's file: one in each line that is not empty or a comment, percent-encoded.

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use statemachine::text::truncate;
 
 use crate::seeds;
-use crate::targets::{Target, TARGETS};
+use crate::targets::{TARGETS, Target};
 
 /// Number of generated inputs that the corpus begins with, besides the seeds.
 const GENERATED: usize = 100;

@@ -13,17 +13,17 @@ use proto::everstep::schedule::v1 as schedule;
 use proto::everstep::standalone::v1 as standalone;
 use proto::temporal::api::common::v1::SearchAttributes;
 use proto::temporal::api::schedule::v1::Schedule;
-use proto::temporal::api::workflow::v1::post_reset_operation::Variant;
 use proto::temporal::api::workflow::v1::WorkflowExecutionOptions;
+use proto::temporal::api::workflow::v1::post_reset_operation::Variant;
 use proto::temporal::api::workflowservice::v1::*;
-use statemachine::op::op::Kind;
 use statemachine::op::NamespaceMetadata;
+use statemachine::op::op::Kind;
 use statemachine::visibility::attributes;
 use statemachine::workflow::options::check_mask;
 use statemachine::{Format, Reject};
-pub use validate::schedule::started_workflow;
 use validate::Checked;
 pub use validate::ID_BYTES_MAX;
+pub use validate::schedule::started_workflow;
 
 /// The API of one node.
 pub struct Api {

@@ -9,7 +9,7 @@ use clap::Parser;
 use parking_lot::Mutex;
 use sim::coverage::Coverage;
 use sim::ops::OpName;
-use sim::{shrink, Trial};
+use sim::{Trial, shrink};
 use statemachine::Format;
 
 #[derive(Parser)]

@@ -1,9 +1,9 @@
 //! Observes every entry that a leader applies: checks the per-entry invariants, and records coverage.
 
-use statemachine::op::{op::Kind, Proposal};
+use statemachine::op::{Proposal, op::Kind};
 use statemachine::tables::{self, RunKey, Shelf, Table};
 use statemachine::testing::harness::START;
-use statemachine::{shard_row_for, Effect, Format, Outcome, Rule};
+use statemachine::{Effect, Format, Outcome, Rule, shard_row_for};
 
 use crate::coverage::Situation;
 use crate::invariants::{budget, formats, quarantines};
@@ -11,7 +11,7 @@ use crate::ledger::Ledger;
 use crate::ops::{self, OpName};
 use crate::shard::Writes;
 use crate::world::is_reject;
-use crate::{sound, trace, view, Checked, World};
+use crate::{Checked, World, sound, trace, view};
 
 /// Checks one applied entry. Must be called before the entry's rows are written.
 pub fn observe(world: &mut World, shard: usize, proposal: &Proposal, outcome: &Outcome, writes: &Writes) -> Checked {

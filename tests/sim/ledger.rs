@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use statemachine::tables::{id_text, RunKey};
+use statemachine::tables::{RunKey, id_text};
 
 use crate::view::Deadline;
 

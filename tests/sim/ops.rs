@@ -3,10 +3,10 @@
 //! The table becomes one `match` without a wildcard, so a new op does not compile until it has a line here. The fixed seeds then
 //! fail until its step makes the core accept it, in every format that has it.
 
-use proto::everstep::{batch, deployment, key, migration, nexus, schedule, standalone, standby};
 use proto::Message;
-use statemachine::op::op::Kind;
+use proto::everstep::{batch, deployment, key, migration, nexus, schedule, standalone, standby};
 use statemachine::op::Op;
+use statemachine::op::op::Kind;
 use statemachine::{Format, Rule};
 
 use crate::steps::StepKind;

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use statemachine::Format;
 use statemachine::limits::Limits;
 use statemachine::time::{HOUR, MILLISECOND, MINUTE, SECOND};
-use statemachine::Format;
 
-use crate::steps::{StepKind, Theme, STEP_KINDS};
-use crate::values::texts::pool;
 use crate::Random;
+use crate::steps::{STEP_KINDS, StepKind, Theme};
+use crate::values::texts::pool;
 
 #[derive(Debug, Clone)]
 pub struct Settings {

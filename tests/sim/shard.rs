@@ -5,9 +5,9 @@ use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 
 use statemachine::op::Proposal;
-use statemachine::{apply, tables, Format, MemoryKv, Outcome, Rule, Txn};
+use statemachine::{Format, MemoryKv, Outcome, Rule, Txn, apply, tables};
 
-use crate::{is_same, require, Checked, Random, Violation};
+use crate::{Checked, Random, Violation, is_same, require};
 
 /// Rows changed by a batch; `None` for deleted ones.
 pub type Writes = std::collections::BTreeMap<Vec<u8>, Option<Vec<u8>>>;

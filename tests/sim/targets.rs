@@ -1,13 +1,13 @@
 //! Chooses the executions that simulated requests target.
 
 use proto::temporal::api::common::v1::WorkflowExecution;
-use statemachine::op::{op::Kind, Answer, NamespaceMetadata};
+use statemachine::op::{Answer, NamespaceMetadata, op::Kind};
 use statemachine::state::Run;
 use statemachine::tables::{List, VisibleKey};
 use statemachine::workflow::run;
 
 use crate::values::Draw;
-use crate::{sound, Checked, Random, World};
+use crate::{Checked, Random, World, sound};
 
 /// A workflow, schedule, batch operation or standalone activity, which may not exist.
 pub struct Target {

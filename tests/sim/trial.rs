@@ -1,7 +1,7 @@
 //! One run of the simulation: executes a list of steps in a world, checks the invariants regularly, and finally winds the world down until
 //! nothing is left.
 
-use std::panic::{catch_unwind, AssertUnwindSafe};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::coverage::Coverage;
 use crate::invariants;

@@ -2,11 +2,11 @@
 
 use proto::temporal::api::deployment::v1::WorkerDeploymentOptions;
 use proto::temporal::api::enums::v1::WorkerVersioningMode;
-use statemachine::deployment::{route, version, Version};
+use statemachine::deployment::{Version, route, version};
 use statemachine::op::TaskRef;
 use statemachine::workflow::run;
 
-use crate::{sound, Checked, Random, World};
+use crate::{Checked, Random, World, sound};
 
 /// Deployment names and build ids. The second deployment competes for the same task queues.
 const ALL: [(&str, &str); 4] = [("d", "1"), ("d", "2"), ("d", "é.3"), ("e", "1")];

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use proto::Message;
 use proto::everstep::batch::v1::{Job, Target};
 use proto::everstep::nexus::v1::{Execution as OperationExecution, Operation};
 use proto::everstep::quarantine::v1::{Quarantine, Totals};
@@ -9,7 +10,6 @@ use proto::everstep::schedule::v1::Schedule;
 use proto::everstep::standalone::v1::{Execution, Latest};
 use proto::temporal::api::enums::v1::ActivityExecutionStatus;
 use proto::temporal::api::history::v1::{History, HistoryEvent};
-use proto::Message;
 use statemachine::archive::Waiting;
 use statemachine::slot::SHARD_WIDE;
 use statemachine::state::{
@@ -312,7 +312,7 @@ impl<'k> ShardView<'k> {
             t if t == Table::Cleanup as u8 => rows.cleanup = Some(decode(value)?),
             t if t == Table::SignalId as u8 => rows.signal_ids += 1,
             _ => {
-                return Err(Violation { invariant: "rows_decode", what: format!("a row of the unknown table {table}") })
+                return Err(Violation { invariant: "rows_decode", what: format!("a row of the unknown table {table}") });
             }
         }
         Ok(())

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use statemachine::op::TaskRef;
 use statemachine::TaskType;
+use statemachine::op::TaskRef;
 
 /// Maximum tasks that workers hold. Beyond that, the oldest task is lost, as if its worker had died.
 const HELD_MAX: usize = 48;

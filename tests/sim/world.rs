@@ -8,10 +8,10 @@ use std::rc::Rc;
 use bytes::Bytes;
 use proto::Message;
 use statemachine::deployment::version::queue_name;
-use statemachine::op::{answer, op::Kind, Answer, NamespaceMetadata, Op, Poller, Proposal, Reservation, TimeAndSeed};
+use statemachine::op::{Answer, NamespaceMetadata, Op, Poller, Proposal, Reservation, TimeAndSeed, answer, op::Kind};
 use statemachine::split::layout;
 use statemachine::testing::{harness::START, leader_state::LeaderState};
-use statemachine::{op_metadata, slot_of, Format, Outcome, Reject, Rule, TaskType};
+use statemachine::{Format, Outcome, Reject, Rule, TaskType, op_metadata, slot_of};
 
 use crate::api::Api;
 use crate::coverage::Coverage;
@@ -21,9 +21,9 @@ use crate::ledger::Ledger;
 use crate::namespaces::Namespaces;
 use crate::settings::with_full_budget;
 use crate::shard::Shard;
-use crate::steps::{failures, sweeps, StepKind};
+use crate::steps::{StepKind, failures, sweeps};
 use crate::workers::Workers;
-use crate::{entries, sound, versions, Checked, Random, Settings};
+use crate::{Checked, Random, Settings, entries, sound, versions};
 
 /// Number of the system shard. The data shards follow it.
 pub const SYSTEM: usize = 0;

@@ -1,6 +1,6 @@
 //! Checks that the manual agrees with the code.
 
-use crate::{assert_none, root, sources, Source};
+use crate::{Source, assert_none, root, sources};
 
 /// The cells of COMPAT.md's rows.
 fn compat_rows() -> Vec<Vec<String>> {

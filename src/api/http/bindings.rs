@@ -7,7 +7,7 @@ use percent_encoding::percent_decode_str;
 use prost_reflect::{DynamicMessage, MethodDescriptor, Value};
 use tonic::Status;
 
-use super::{json, parameters, DESCRIPTORS};
+use super::{DESCRIPTORS, json, parameters};
 
 /// The fields of `google.api.HttpRule` that can hold a path template.
 const VERBS: [(&str, Method); 5] = [

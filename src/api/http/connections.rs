@@ -102,7 +102,7 @@ impl Drop for Running {
 #[cfg(test)]
 mod tests {
     use axum::routing::get;
-    use tokio::io::{duplex, AsyncReadExt, AsyncWriteExt};
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
     use tokio::time::Instant;
 
     use super::*;

@@ -6,10 +6,10 @@ use everstep_base::audit::Record;
 use everstep_base::telemetry::requests::Timed;
 use http::request::Parts;
 use http::{Request, Uri};
-use tonic::body::Body;
 use tonic::Code;
+use tonic::body::Body;
 
-use super::{transcode, Gateway};
+use super::{Gateway, transcode};
 use crate::call::Call;
 use crate::errors::ApiError;
 use crate::interceptor::method_of;

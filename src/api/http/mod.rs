@@ -22,11 +22,11 @@ mod transcode;
 use std::convert::Infallible;
 use std::sync::{Arc, LazyLock};
 
+use axum::Router;
 use axum::extract::{Request, State};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use axum::Router;
 pub use everstep_base::http_json as json;
 use everstep_base::listener::Listener;
 use everstep_base::panics;
@@ -34,8 +34,8 @@ use http::header::CONTENT_TYPE;
 use http::request::Parts;
 use prost_reflect::DescriptorPool;
 use tokio_util::sync::CancellationToken;
-use tonic::body::Body;
 use tonic::Status;
+use tonic::body::Body;
 use tower::util::BoxCloneSyncService;
 
 use self::guard::Guard;

@@ -3,35 +3,35 @@
 
 use std::time::Duration;
 
+use axum::Router;
 use axum::body::Body;
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, Request, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{any, post};
-use axum::Router;
 use bytes::Bytes;
 use everstep_base::nexus::failure::handler_error;
 use everstep_base::nexus::{self, headers, links, server};
 use everstep_base::telemetry::requests::name_namespace;
 use everstep_effects::nexus::{complete, handlers};
 use http::request::Parts;
-use proto::everstep::nexus::v1::{outcome, reply, Complete, Reply};
+use proto::Message;
+use proto::everstep::nexus::v1::{Complete, Reply, outcome, reply};
 use proto::temporal::api::failure::v1::Failure;
 use proto::temporal::api::nexus::v1::endpoint_target;
 use proto::temporal::api::nexus::v1::request::Variant;
 use proto::temporal::api::taskqueue::v1::TaskQueue;
-use proto::Message;
 use serde::Deserialize;
 use statemachine::nexus::endpoint;
-use statemachine::{tables, Rule};
+use statemachine::{Rule, tables};
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
-use super::guard::Guard;
 use super::Gateway;
+use super::guard::Guard;
 use crate::call::Call;
 use crate::errors::ApiError;
-use crate::frontend::{name_of, namespace_error, require_registered, Namespace, CALL_TIMEOUT};
+use crate::frontend::{CALL_TIMEOUT, Namespace, name_of, namespace_error, require_registered};
 use crate::memory::Reservation;
 use crate::quotas::LongPoll;
 use crate::{nexus_endpoints, validate};

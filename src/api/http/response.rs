@@ -6,11 +6,11 @@ use everstep_base::http_json::http_status;
 use http::header::{ACCEPT, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue, Uri};
 use prost_reflect::MessageDescriptor;
-use proto::google::rpc;
 use proto::Message;
+use proto::google::rpc;
 use tonic::Status;
 
-use super::{json, DESCRIPTORS};
+use super::{DESCRIPTORS, json};
 
 /// The form of the JSON in a body.
 #[derive(Clone, Copy)]

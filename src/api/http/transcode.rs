@@ -20,7 +20,7 @@ use tower::ServiceExt;
 
 use super::bindings::{self, Binding};
 use super::response::{self, Style};
-use super::{json, Gateway};
+use super::{Gateway, json};
 use crate::call::Call;
 use crate::compression::PREFIX_BYTES;
 use crate::frontend::Frontend;

@@ -8,7 +8,7 @@ use hyper::body::Frame;
 use proto::Message;
 use tonic::body::Body;
 
-use super::{Memory, Reservation, LARGE_BYTES};
+use super::{LARGE_BYTES, Memory, Reservation};
 
 impl Memory {
     /// Charges a large response to the response pool. This never waits for capacity, so a client that stops reading

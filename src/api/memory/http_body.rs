@@ -5,11 +5,11 @@ use axum::body::Body;
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
 use hyper::body::Body as _;
-use tokio::time::{timeout_at, Instant};
+use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 
 use super::request::TIMEOUT;
-use super::{Memory, Reservation, LARGE_BYTES};
+use super::{LARGE_BYTES, Memory, Reservation};
 
 /// Request extension that marks a gRPC request whose sender keeps the reservation for its message. Reserving again
 /// could wait for ever for the memory that the first reservation holds.
@@ -56,7 +56,7 @@ impl Memory {
 mod tests {
     use std::pin::pin;
 
-    use futures::{poll, stream, StreamExt};
+    use futures::{StreamExt, poll, stream};
     use tonic::Code;
 
     use super::*;

@@ -19,7 +19,7 @@ mod route;
 use std::sync::Arc;
 
 use tokio::sync::Semaphore;
-use tokio::time::{timeout_at, Instant};
+use tokio::time::{Instant, timeout_at};
 
 pub(super) use self::answer::hold_until_sent;
 pub(super) use self::http_body::Reserved;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tokio::sync::{watch, Mutex};
+use tokio::sync::{Mutex, watch};
 
 /// A byte budget with a FIFO queue of waiters. Unlike a semaphore, it can also be charged for bytes that are already in
 /// use, even beyond its limit.

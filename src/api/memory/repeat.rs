@@ -7,7 +7,7 @@
 
 use proto::Message;
 
-use super::{reserve, Memory, Reservation, LARGE_BYTES};
+use super::{LARGE_BYTES, Memory, Reservation, reserve};
 use crate::call::Call;
 use crate::errors::ApiError;
 use crate::frontend::CALL_TIMEOUT;

@@ -8,11 +8,11 @@ use bytes::{Bytes, BytesMut};
 use futures::stream;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
-use tokio::time::{timeout_at, Instant};
-use tonic::body::Body;
+use tokio::time::{Instant, timeout_at};
 use tonic::Status;
+use tonic::body::Body;
 
-use super::{refused, reserve, Memory, Pool, Reservation, LARGE_BYTES};
+use super::{LARGE_BYTES, Memory, Pool, Reservation, refused, reserve};
 use crate::compression::PREFIX_BYTES;
 use crate::errors::ApiError;
 
@@ -125,7 +125,7 @@ mod tests {
     use std::io::Write;
 
     use flate2::write::GzEncoder;
-    use futures::{poll, StreamExt};
+    use futures::{StreamExt, poll};
     use tonic::Code;
 
     use super::*;

@@ -3,21 +3,21 @@
 use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
 
-use futures::future::BoxFuture;
 use futures::FutureExt;
+use futures::future::BoxFuture;
 use http::{Request, Response, Uri};
 use proto::unary::Check;
 use proto::weight::Shape;
-use statemachine::budget::{limit_weight, BYTES_PER_WEIGHT};
+use statemachine::budget::{BYTES_PER_WEIGHT, limit_weight};
+use tonic::Status;
 use tonic::body::Body;
 use tonic::service::Routes;
-use tonic::Status;
 use tower::ServiceExt;
 
-use super::{refused, Reservation, Reserved, LARGE_BYTES};
-use crate::errors::ApiError;
-use crate::interceptor::{method_of, TEMPORAL_PREFIX};
+use super::{LARGE_BYTES, Reservation, Reserved, refused};
 use crate::Frontend;
+use crate::errors::ApiError;
+use crate::interceptor::{TEMPORAL_PREFIX, method_of};
 
 /// A shorter message is not weighed.
 const WEIGHED_BYTES_MIN: usize = 4 << 10;

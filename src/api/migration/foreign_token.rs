@@ -5,8 +5,8 @@
 
 use everstep_base::token::{self, TokenKind};
 use proto::Message;
-use statemachine::op::TaskRef;
 use statemachine::TaskType;
+use statemachine::op::TaskRef;
 
 /// The fields of Temporal's task token that name an attempt.
 #[derive(Clone, PartialEq, prost::Message)]

@@ -10,12 +10,12 @@ use everstep_base::client::MIGRATION_CLIENT;
 use proto::temporal::api::schedule::v1::SchedulePatch;
 use statemachine::state::migration::Stage;
 use statemachine::system::sweep::may_have_older_runs;
-use statemachine::{migration, Reject};
-use tokio::time::{sleep, Instant};
+use statemachine::{Reject, migration};
+use tokio::time::{Instant, sleep};
 
 use crate::call::Call;
 use crate::errors::ApiError;
-use crate::frontend::{name_of, namespace_error, Frontend, Namespace};
+use crate::frontend::{Frontend, Namespace, name_of, namespace_error};
 
 /// Longest wait for the end of an import, and how long before the client's deadline it ends.
 const WAIT_MAX: Duration = Duration::from_secs(20);

@@ -10,7 +10,7 @@ use proto::everstep::migration_service::v1::WaitingMessages;
 use statemachine::migration::is_sealed;
 use statemachine::quarantine::waiting_messages;
 use statemachine::state;
-use tokio::time::{sleep, Instant};
+use tokio::time::{Instant, sleep};
 
 use crate::errors::ApiError;
 use crate::frontend::Frontend;

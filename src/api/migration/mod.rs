@@ -12,10 +12,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use everstep_base::client::CLUSTER_HEADER;
-use everstep_cluster::{Consistency, Target, SYSTEM_SHARD};
+use everstep_cluster::{Consistency, SYSTEM_SHARD, Target};
 use everstep_reads::requests::{GetCopies, GetLastOutcome, GetSchedule, GetStandalone};
-use proto::everstep::migration::v1::op::Kind;
 use proto::everstep::migration::v1::Op;
+use proto::everstep::migration::v1::op::Kind;
 use proto::everstep::migration_service::v1::import_request::Item;
 use proto::everstep::migration_service::v1::migration_service_server::{self, SERVICE_NAME};
 use proto::everstep::migration_service::v1::{
@@ -27,16 +27,16 @@ use proto::temporal::api::common::v1::Callback;
 use proto::temporal::api::namespace::v1::NamespaceInfo;
 use statemachine::archive::settings::is_enabled;
 use statemachine::op::op::Kind as OpKind;
-use statemachine::op::{answer, NamespaceMetadata};
+use statemachine::op::{NamespaceMetadata, answer};
 use statemachine::state::migration::Stage;
 use statemachine::state::{self};
 use statemachine::system::sweep;
-use statemachine::{migration, tables, Reject, Rule};
+use statemachine::{Reject, Rule, migration, tables};
 use tonic::{Request, Response, Status};
 
 use super::call::Call;
 use super::errors::ApiError;
-use super::frontend::{namespace_metadata, Frontend, CALL_TIMEOUT};
+use super::frontend::{CALL_TIMEOUT, Frontend, namespace_metadata};
 use super::serve::answer;
 use super::validate;
 use super::workflow_service::{archive, deployment, schedule};
@@ -281,7 +281,7 @@ async fn import(frontend: &Frontend, call: Call<ImportRequest>) -> Result<(), Ap
     match stage(&namespace) {
         // The item may be older than what the other command's last pass has copied.
         Some(Stage::Copying) if is_overtaken(&namespace) => {
-            return Err(Reject::failed_precondition("another `copy`, `finish` or `undo` has begun meanwhile").into())
+            return Err(Reject::failed_precondition("another `copy`, `finish` or `undo` has begun meanwhile").into());
         }
         Some(Stage::Copying) => {}
         Some(Stage::HistoryFiles) => metadata.retention = 0,

@@ -2,14 +2,14 @@
 
 use everstep_cluster::Target;
 use proto::everstep::migration_service::v1::{ResumeScheduleRequest, SuspendScheduleRequest};
-use proto::everstep::schedule::v1::{op::Kind, Op, Resume, Suspend};
+use proto::everstep::schedule::v1::{Op, Resume, Suspend, op::Kind};
 use statemachine::op::op::Kind as OpKind;
 use statemachine::state::Namespace;
-use statemachine::{migration, Reject, Rule};
+use statemachine::{Reject, Rule, migration};
 
 use crate::call::Call;
 use crate::errors::ApiError;
-use crate::frontend::{accepted, namespace_metadata, Frontend, CALL_TIMEOUT};
+use crate::frontend::{CALL_TIMEOUT, Frontend, accepted, namespace_metadata};
 
 async fn find<T>(frontend: &Frontend, call: &Call<T>, name: &str) -> Result<Namespace, ApiError> {
     let namespace = super::find(frontend, call, name).await?;

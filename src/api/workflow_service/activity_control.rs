@@ -5,12 +5,12 @@ use prost_types::FieldMask;
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::workflowservice::v1 as service;
 use statemachine::op::op::Kind;
-use statemachine::op::{answer, PauseActivity, ResetActivity, UnpauseActivity, UpdateActivityOptions};
-use statemachine::{tables, Reject};
+use statemachine::op::{PauseActivity, ResetActivity, UnpauseActivity, UpdateActivityOptions, answer};
+use statemachine::{Reject, tables};
 
 use crate::call::Call;
 use crate::errors::ApiError;
-use crate::frontend::{namespace_metadata, Frontend, CALL_TIMEOUT};
+use crate::frontend::{CALL_TIMEOUT, Frontend, namespace_metadata};
 use crate::validate;
 
 pub async fn pause(

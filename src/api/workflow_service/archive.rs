@@ -9,15 +9,15 @@ use proto::temporal::api::namespace::v1::NamespaceConfig;
 use proto::temporal::api::workflowservice::v1::{
     ListArchivedWorkflowExecutionsRequest, ListArchivedWorkflowExecutionsResponse,
 };
-use statemachine::archive::{settings, Root};
+use statemachine::archive::{Root, settings};
 use statemachine::reject::code;
-use statemachine::{state, Reject, Rule};
-use tokio::time::{timeout_at, Instant};
+use statemachine::{Reject, Rule, state};
+use tokio::time::{Instant, timeout_at};
 
 use super::visibility::{open_token, page_size, seal_token};
 use crate::call::Call;
 use crate::errors::ApiError;
-use crate::frontend::{Frontend, CALL_TIMEOUT};
+use crate::frontend::{CALL_TIMEOUT, Frontend};
 
 /// Ends work on the archive shortly before the deadline, so that the caller learns what took so long.
 async fn in_time<T>(deadline: Instant, work: impl Future<Output = Result<T, ArchiveError>>) -> Result<T, ApiError> {

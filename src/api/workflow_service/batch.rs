@@ -5,7 +5,7 @@ use everstep_batches as batches;
 use everstep_reads::query::Query;
 use everstep_reads::requests::list_page::Filter;
 use everstep_reads::requests::{GetJob, ListKind};
-use proto::everstep::batch::v1::{op, Confirmation, Job, Op, Start, Stop};
+use proto::everstep::batch::v1::{Confirmation, Job, Op, Start, Stop, op};
 use proto::temporal::api::batch::v1::BatchOperationInfo;
 use proto::temporal::api::common::v1::{Execution, WorkflowExecution};
 use proto::temporal::api::enums::v1::{
@@ -27,7 +27,7 @@ use super::visibility::{count_matches, executions, list_page};
 use super::{activity_control, reset, workflow_options};
 use crate::call::Call;
 use crate::errors::ApiError;
-use crate::frontend::{namespace_metadata, Frontend, Namespace, CALL_TIMEOUT};
+use crate::frontend::{CALL_TIMEOUT, Frontend, Namespace, namespace_metadata};
 use crate::validate::{self, Checked};
 
 /// The feature's name, for the error that a cluster with an older data format returns.
@@ -258,7 +258,7 @@ pub fn check_operation(operation: &mut Operation, limits: &Limits) -> Checked {
             match &operation.options {
                 Some(options) if options.target.is_none() => return Err(refuse("batch reset missing target")),
                 None if operation.reset_type() == ResetType::Unspecified => {
-                    return Err(refuse("unknown batch reset type Unspecified"))
+                    return Err(refuse("unknown batch reset type Unspecified"));
                 }
                 _ => {}
             }

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use everstep_reads::attention::{Attention, Reason, StuckRun};
 use everstep_reads::pending::FailureMessage;
 use everstep_reads::requests::{GetRun, LimitedQueue};
-use statemachine::concurrency::{lane, limits, queue_of, HeldPlace};
+use statemachine::concurrency::{HeldPlace, lane, limits, queue_of};
 use tokio::time::Instant;
 
 use super::concurrency::{count, stored};

@@ -1,16 +1,16 @@
 //! Puts together a workflow task's completion whose commands come in pages (Temporal: respondworkflowtaskcompleted).
 
 use bytes::Bytes;
+use proto::Message;
 use proto::temporal::api::command::v1::Command;
 use proto::temporal::api::errordetails::v1::WorkflowTaskCompletionBufferLostFailure;
 use proto::temporal::api::workflowservice::v1::RespondWorkflowTaskCompletedRequest as Request;
-use proto::Message;
 use statemachine::{Reject, Rule};
 use tonic::Code;
 
-use crate::errors::ApiError;
-use crate::memory::{reserve_decoded, Reservation};
 use crate::Frontend;
+use crate::errors::ApiError;
+use crate::memory::{Reservation, reserve_decoded};
 
 const PAGES_MAX: i32 = 1024;
 const METHOD: &str = "RespondWorkflowTaskCompleted";

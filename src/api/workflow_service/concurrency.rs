@@ -9,15 +9,15 @@ use everstep_reads::requests::{CountRunning, FindHolders, LimitedQueue, Running}
 use proto::everstep::concurrency::v1 as service;
 use proto::temporal::api::taskqueue::v1::TaskQueue;
 use statemachine::concurrency::op::Kind;
-use statemachine::concurrency::{self, limits, queue_of, Limit};
-use statemachine::{tables, QueueKey, Reject, Rule, TaskType};
-use tokio::time::{sleep, Instant};
+use statemachine::concurrency::{self, Limit, limits, queue_of};
+use statemachine::{QueueKey, Reject, Rule, TaskType, tables};
+use tokio::time::{Instant, sleep};
 
 use super::deployment;
 use super::visibility::search_shards;
 use crate::call::Call;
 use crate::errors::ApiError;
-use crate::frontend::{Frontend, CALL_TIMEOUT};
+use crate::frontend::{CALL_TIMEOUT, Frontend};
 use crate::serve::serve;
 use crate::validate;
 

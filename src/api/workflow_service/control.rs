@@ -14,7 +14,7 @@ use statemachine::tables;
 
 use crate::call::Call;
 use crate::errors::ApiError;
-use crate::frontend::{namespace_metadata, Frontend, CALL_TIMEOUT};
+use crate::frontend::{CALL_TIMEOUT, Frontend, namespace_metadata};
 use crate::validate;
 
 pub async fn request_cancel(

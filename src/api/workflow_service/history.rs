@@ -4,24 +4,24 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use everstep_base::telemetry::requests::name_operation;
-use everstep_base::token::{bad_page_token, TokenKind};
+use everstep_base::token::{TokenKind, bad_page_token};
 use everstep_cluster::{Consistency, Target};
 use everstep_reads::history::{FromEvent, Request, Token};
 use everstep_reads::requests::{GetHistory, GetHistorySize, HistoryPage};
+use proto::Message;
 use proto::temporal::api::enums::v1::HistoryEventFilterType;
 use proto::temporal::api::workflowservice::v1::{
     GetWorkflowExecutionHistoryRequest, GetWorkflowExecutionHistoryResponse, GetWorkflowExecutionHistoryReverseRequest,
     GetWorkflowExecutionHistoryReverseResponse,
 };
-use proto::Message;
-use statemachine::tables::RunKey;
 use statemachine::Reject;
+use statemachine::tables::RunKey;
 use tokio::time::Instant;
 
 use super::archive;
 use crate::call::Call;
 use crate::errors::ApiError;
-use crate::frontend::{Frontend, Namespace, CALL_TIMEOUT};
+use crate::frontend::{CALL_TIMEOUT, Frontend, Namespace};
 use crate::migration::gate;
 use crate::quotas::LongPoll;
 use crate::validate;
@@ -190,11 +190,7 @@ pub async fn get_reverse(
 
 fn page_size(frontend: &Frontend, namespace: &Namespace, asked: i32) -> i32 {
     let max = frontend.settings(namespace).frontend.history_page_max;
-    if asked <= 0 {
-        max
-    } else {
-        asked.min(max)
-    }
+    if asked <= 0 { max } else { asked.min(max) }
 }
 
 fn open_token(

@@ -4,22 +4,22 @@
 use everstep_base::clock::now;
 use everstep_reads::attention::{self, Attention, Reason};
 use everstep_reads::pending::Pending;
-use everstep_reads::requests::{scope, Cost, CountTrend, FindStuckRuns, GetPending, ListKind};
+use everstep_reads::requests::{Cost, CountTrend, FindStuckRuns, GetPending, ListKind, scope};
 use everstep_reads::schedules;
 use everstep_reads::trend::Trend;
-use futures::{stream, StreamExt};
+use futures::{StreamExt, stream};
 use proto::everstep::batch::v1::Job;
 use proto::temporal::api::schedule::v1::ScheduleSpec;
 use proto::temporal::api::workflowservice::v1 as service;
-use statemachine::deployment::version;
 use statemachine::QueueKey;
+use statemachine::deployment::version;
 
 use super::batch;
 use super::visibility::search_shards;
 use crate::call::Call;
 use crate::errors::ApiError;
-use crate::frontend::{Frontend, CALL_TIMEOUT};
-use crate::{validate, BacklogHistory};
+use crate::frontend::{CALL_TIMEOUT, Frontend};
+use crate::{BacklogHistory, validate};
 
 /// Number of task queues that are described at the same time.
 const QUEUES_TOGETHER: usize = 8;

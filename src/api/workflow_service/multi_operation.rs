@@ -2,26 +2,26 @@
 //! failure, the error carries a separate status for the start and for the update.
 
 use proto::temporal::api::enums::v1::UpdateWorkflowExecutionLifecycleStage as Stage;
-use proto::temporal::api::errordetails::v1::multi_operation_execution_failure::OperationStatus;
 use proto::temporal::api::errordetails::v1::MultiOperationExecutionFailure;
+use proto::temporal::api::errordetails::v1::multi_operation_execution_failure::OperationStatus;
 use proto::temporal::api::failure::v1::MultiOperationExecutionAborted;
 use proto::temporal::api::workflowservice::v1::execute_multi_operation_request::operation::Operation;
-use proto::temporal::api::workflowservice::v1::execute_multi_operation_response::{response, Response};
+use proto::temporal::api::workflowservice::v1::execute_multi_operation_response::{Response, response};
 use proto::temporal::api::workflowservice::v1::{
     ExecuteMultiOperationRequest, ExecuteMultiOperationResponse, StartWorkflowExecutionRequest,
     StartWorkflowExecutionResponse, UpdateWorkflowExecutionRequest,
 };
+use statemachine::Reject;
 use statemachine::op::op::Kind;
-use statemachine::op::{answer, StartWorkflowAnswer, UpdateWithStart, UpdateWithStartAnswer};
+use statemachine::op::{StartWorkflowAnswer, UpdateWithStart, UpdateWithStartAnswer, answer};
 use statemachine::reject::code;
 use statemachine::update::outcome;
-use statemachine::Reject;
 use tokio::time::Instant;
 
 use super::update::{self, UpdateWait};
 use crate::call::Call;
 use crate::errors::ApiError;
-use crate::frontend::{namespace_metadata, require_registered, Done, Frontend, Namespace, CALL_TIMEOUT};
+use crate::frontend::{CALL_TIMEOUT, Done, Frontend, Namespace, namespace_metadata, require_registered};
 use crate::quotas::LongPoll;
 use crate::stored_usage::require_room;
 use crate::{search_attributes, validate};

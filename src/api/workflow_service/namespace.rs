@@ -1,6 +1,6 @@
 //! Registers, describes, changes and lists namespaces.
 
-use everstep_base::token::{bad_page_token, ListPage, TokenKind};
+use everstep_base::token::{ListPage, TokenKind, bad_page_token};
 use everstep_cluster::Target;
 use everstep_reads as reads;
 use proto::temporal::api::enums::v1::{ArchivalState, NamespaceState, ReplicationState};
@@ -12,13 +12,13 @@ use proto::temporal::api::workflowservice::v1::{
 };
 use statemachine::archive::settings::of_registration;
 use statemachine::op::op::Kind as OpKind;
-use statemachine::op::{answer, DeprecateNamespace, RegisterNamespace, UpdateNamespace};
-use statemachine::{state, Reject, Rule};
+use statemachine::op::{DeprecateNamespace, RegisterNamespace, UpdateNamespace, answer};
+use statemachine::{Reject, Rule, state};
 
 use super::archive;
 use crate::call::Call;
 use crate::errors::ApiError;
-use crate::frontend::{name_of, namespace_error, Done, Frontend, CALL_TIMEOUT};
+use crate::frontend::{CALL_TIMEOUT, Done, Frontend, name_of, namespace_error};
 use crate::validate;
 
 const LIST_PAGE_DEFAULT: i32 = 100;

@@ -4,23 +4,23 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use everstep_base::nexus::{self, failure, headers};
-use everstep_base::token::{bad_task_token, QueryRef, TokenKind};
+use everstep_base::token::{QueryRef, TokenKind, bad_task_token};
 use everstep_effects::nexus::handlers::find_endpoint;
-use everstep_effects::nexus::{complete, SYSTEM_ENDPOINT};
+use everstep_effects::nexus::{SYSTEM_ENDPOINT, complete};
 use everstep_matching::{PollRequest, Started, UnstartedTask};
-use proto::everstep::nexus::v1::{outcome, reply, CancelAccepted, Reply, Success};
-use proto::temporal::api::command::v1::{command, Command};
-use proto::temporal::api::common::v1::{callback, Callback};
+use proto::everstep::nexus::v1::{CancelAccepted, Reply, Success, outcome, reply};
+use proto::temporal::api::command::v1::{Command, command};
+use proto::temporal::api::common::v1::{Callback, callback};
 use proto::temporal::api::failure::v1::failure::FailureInfo;
 use proto::temporal::api::failure::v1::{Failure, NexusHandlerFailureInfo};
 use proto::temporal::api::nexus::v1::start_operation_response::Variant as Start;
-use proto::temporal::api::nexus::v1::{response, Failure as OlderFailure};
+use proto::temporal::api::nexus::v1::{Failure as OlderFailure, response};
 use proto::temporal::api::taskqueue::v1::PollerScalingDecision;
 use proto::temporal::api::workflowservice::v1 as service;
 use statemachine::nexus::endpoint::ENDPOINTS_MAX;
 use statemachine::nexus::operation::TOKEN_BYTES_MAX;
 use statemachine::op::Poller;
-use statemachine::{tables, Reject, Rule, TaskType};
+use statemachine::{Reject, Rule, TaskType, tables};
 use tokio::time::Instant;
 
 use super::poll::{self, Answer, Times};
@@ -132,7 +132,7 @@ fn reply_to_start(sent: Start) -> Result<Reply, Reject> {
                         kind: Some(reply::Kind::OperationToken(token)),
                         links: started.links,
                         is_too_late: false,
-                    })
+                    });
                 }
                 length => format!("operation token length exceeds allowed limit ({length}/{TOKEN_BYTES_MAX})"),
             };

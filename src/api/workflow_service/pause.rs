@@ -6,11 +6,11 @@ use proto::temporal::api::workflowservice::v1::{
 };
 use statemachine::op::op::Kind;
 use statemachine::op::{PauseWorkflow, UnpauseWorkflow};
-use statemachine::{tables, Reject};
+use statemachine::{Reject, tables};
 
 use crate::call::Call;
 use crate::errors::ApiError;
-use crate::frontend::{namespace_metadata, Frontend, CALL_TIMEOUT};
+use crate::frontend::{CALL_TIMEOUT, Frontend, namespace_metadata};
 use crate::validate::{self, ID_BYTES_MAX};
 
 pub async fn pause(

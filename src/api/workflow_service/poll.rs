@@ -8,7 +8,7 @@
 //! The worker may disconnect at any point. `UnstartedTask` and `UndeliveredTask` are guards that return the task to
 //! matching when they are dropped, so that another worker gets it.
 
-use std::future::{pending, Future};
+use std::future::{Future, pending};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -27,17 +27,17 @@ use proto::temporal::api::workflowservice::v1::{
 };
 use statemachine::deployment::version::task_queue_of;
 use statemachine::op::op::Kind;
-use statemachine::op::{answer, Op, Poller, StartTask, TaskRef};
+use statemachine::op::{Op, Poller, StartTask, TaskRef, answer};
 use statemachine::reject::code;
 use statemachine::time::nanos_of_timestamp;
-use statemachine::{slot_of, QueueKey, Reject, TaskType};
+use statemachine::{QueueKey, Reject, TaskType, slot_of};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::{assemble, deployment};
 use crate::call::Call;
 use crate::errors::ApiError;
-use crate::frontend::{accepted, is_bad_binary, name_of, Done, Frontend, Namespace};
+use crate::frontend::{Done, Frontend, Namespace, accepted, is_bad_binary, name_of};
 use crate::migration::gate;
 use crate::quotas::LongPoll;
 use crate::validate;

@@ -6,9 +6,9 @@
 
 use std::time::Duration;
 
-use everstep_base::token::{bad_task_token, QueryRef, TokenKind};
-use everstep_cluster::{Buffered, Target, SYSTEM_SHARD};
-use everstep_matching::{QueryAnswer, QueryError, QueryRequest, QUERY_WINDOW};
+use everstep_base::token::{QueryRef, TokenKind, bad_task_token};
+use everstep_cluster::{Buffered, SYSTEM_SHARD, Target};
+use everstep_matching::{QUERY_WINDOW, QueryAnswer, QueryError, QueryRequest};
 use everstep_reads::describe::awaited_place;
 use everstep_reads::requests::{FoundRun, GetRun};
 use proto::everstep::peer::v1::QueryTask;
@@ -24,12 +24,12 @@ use proto::temporal::api::workflowservice::v1::{
 };
 use statemachine::deployment::Version;
 use statemachine::reject::code;
-use statemachine::{state, tables, QueueKey, Reject, TaskType};
-use tokio::time::{timeout_at, Instant};
+use statemachine::{QueueKey, Reject, TaskType, state, tables};
+use tokio::time::{Instant, timeout_at};
 
 use crate::call::Call;
 use crate::errors::ApiError;
-use crate::frontend::{name_of, Frontend, Namespace, CALL_TIMEOUT};
+use crate::frontend::{CALL_TIMEOUT, Frontend, Namespace, name_of};
 use crate::quotas::LongPoll;
 use crate::validate;
 

@@ -2,17 +2,17 @@
 
 use everstep_base::config::Limits;
 use everstep_reads::describe::LatestRun;
-use proto::temporal::api::workflow::v1::post_reset_operation::Variant;
 use proto::temporal::api::workflow::v1::PostResetOperation;
+use proto::temporal::api::workflow::v1::post_reset_operation::Variant;
 use proto::temporal::api::workflowservice::v1::{ResetWorkflowExecutionRequest, ResetWorkflowExecutionResponse};
-use statemachine::op::op::Kind;
-use statemachine::op::{answer, ResetWorkflow};
 use statemachine::Reject;
+use statemachine::op::op::Kind;
+use statemachine::op::{ResetWorkflow, answer};
 
 use super::{archive, workflow_options};
 use crate::call::Call;
 use crate::errors::ApiError;
-use crate::frontend::{namespace_metadata, Frontend, CALL_TIMEOUT};
+use crate::frontend::{CALL_TIMEOUT, Frontend, namespace_metadata};
 use crate::validate;
 
 pub async fn reset(
@@ -32,7 +32,7 @@ pub async fn reset(
         ResetWorkflow { latest_run_id, namespace: Some(namespace_metadata(&namespace)), request: Some(call.message) };
     let done = match frontend.propose(&namespace.id, &run.workflow_id, Kind::ResetWorkflow(op), deadline).await {
         Err(error) => {
-            return Err(archive::explain(frontend, &namespace, (&run.workflow_id, &run.run_id), error, deadline).await)
+            return Err(archive::explain(frontend, &namespace, (&run.workflow_id, &run.run_id), error, deadline).await);
         }
         Ok(done) => done,
     };

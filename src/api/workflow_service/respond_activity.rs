@@ -2,19 +2,19 @@
 //! sizes.
 
 use everstep_base::token::TokenKind;
-use proto::temporal::api::common::v1::Payloads;
-use proto::temporal::api::failure::v1::failure::FailureInfo;
-use proto::temporal::api::failure::v1::Failure;
-use proto::temporal::api::workflowservice::v1 as service;
 use proto::Message;
+use proto::temporal::api::common::v1::Payloads;
+use proto::temporal::api::failure::v1::Failure;
+use proto::temporal::api::failure::v1::failure::FailureInfo;
+use proto::temporal::api::workflowservice::v1 as service;
 use statemachine::op::op::Kind as OpKind;
-use statemachine::op::{answer, CancelActivity, CompleteActivity, FailActivity, HeartbeatActivity, TaskRef};
-use statemachine::{tables, Reject, Rule, TaskType};
+use statemachine::op::{CancelActivity, CompleteActivity, FailActivity, HeartbeatActivity, TaskRef, answer};
+use statemachine::{Reject, Rule, TaskType, tables};
 use tokio::time::Instant;
 
 use crate::call::Call;
 use crate::errors::ApiError;
-use crate::frontend::{Frontend, Namespace, CALL_TIMEOUT};
+use crate::frontend::{CALL_TIMEOUT, Frontend, Namespace};
 use crate::validate;
 
 // ---- by token ----

@@ -7,7 +7,8 @@ use everstep_base::config::Limits;
 use everstep_base::token::TokenKind;
 use everstep_cluster::{NamespaceError, QueryResults};
 use everstep_effects::nexus::SYSTEM_ENDPOINT;
-use proto::temporal::api::command::v1::{command, Command};
+use proto::Message;
+use proto::temporal::api::command::v1::{Command, command};
 use proto::temporal::api::enums::v1::{QueryResultType, WorkflowTaskFailedCause as Cause};
 use proto::temporal::api::failure::v1::Failure;
 use proto::temporal::api::query::v1::WorkflowQueryResult;
@@ -16,17 +17,16 @@ use proto::temporal::api::workflowservice::v1::{
     RespondWorkflowTaskCompletedRequest, RespondWorkflowTaskCompletedResponse, RespondWorkflowTaskFailedRequest,
     RespondWorkflowTaskFailedResponse,
 };
-use proto::Message;
-use statemachine::deployment::{version, Version};
+use statemachine::deployment::{Version, version};
 use statemachine::op::op::Kind as OpKind;
-use statemachine::op::{answer, CompleteWorkflowTask, FailWorkflowTask, NamespaceMetadata, TaskRef};
-use statemachine::{budget, state, QueueKey, Reject, Rule, TaskType};
+use statemachine::op::{CompleteWorkflowTask, FailWorkflowTask, NamespaceMetadata, TaskRef, answer};
+use statemachine::{QueueKey, Reject, Rule, TaskType, budget, state};
 use tokio::time::Instant;
 
 use super::{assemble, completion_pages, deployment, nexus_task, system_endpoint, worker};
 use crate::call::Call;
 use crate::errors::ApiError;
-use crate::frontend::{is_bad_binary, limit_message, name_of, namespace_metadata, Done, Frontend, CALL_TIMEOUT};
+use crate::frontend::{CALL_TIMEOUT, Done, Frontend, is_bad_binary, limit_message, name_of, namespace_metadata};
 use crate::validate;
 
 /// gRPC paths of the RPCs that are equivalent to cross-namespace commands. A command needs the same role as its RPC.

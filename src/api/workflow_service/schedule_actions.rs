@@ -11,7 +11,7 @@ use everstep_reads::requests::{GetCurrent, GetSchedule};
 use proto::everstep::schedule::v1::Action;
 use proto::temporal::api::enums::v1::WorkflowExecutionStatus as Status;
 use statemachine::schedule::{is_open, is_starting};
-use tokio::time::{sleep, Instant};
+use tokio::time::{Instant, sleep};
 
 use crate::errors::ApiError;
 use crate::frontend::{Frontend, Namespace};

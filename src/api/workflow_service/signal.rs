@@ -4,12 +4,12 @@ use everstep_base::nexus::links;
 use everstep_cluster::{Consistency, Target};
 use everstep_reads::requests::GetRun;
 use proto::temporal::api::workflowservice::v1::{SignalWorkflowExecutionRequest, SignalWorkflowExecutionResponse};
-use statemachine::op::op::Kind;
 use statemachine::op::SignalWorkflow;
+use statemachine::op::op::Kind;
 
 use crate::call::Call;
 use crate::errors::ApiError;
-use crate::frontend::{namespace_metadata, Frontend, CALL_TIMEOUT};
+use crate::frontend::{CALL_TIMEOUT, Frontend, namespace_metadata};
 use crate::validate;
 
 pub async fn signal(

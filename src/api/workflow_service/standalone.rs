@@ -10,27 +10,27 @@ use everstep_cluster::{Consistency, Target};
 use everstep_reads as reads;
 use everstep_reads::requests::list_page::Filter;
 use everstep_reads::requests::{DescribeActivity, GetActivityOutcome, ListKind, Read};
+use proto::Message;
 use proto::everstep::standalone::v1::{
-    answer as answered, op, Answer, Delete, Op, Pause, RequestCancel, Reset, Start, Started, Terminate, Unpause,
-    UpdateOptions,
+    Answer, Delete, Op, Pause, RequestCancel, Reset, Start, Started, Terminate, Unpause, UpdateOptions,
+    answer as answered, op,
 };
 use proto::temporal::api::activity::v1::ActivityExecutionInfo;
-use proto::temporal::api::common::v1::{link, Link, WorkflowExecution};
+use proto::temporal::api::common::v1::{Link, WorkflowExecution, link};
 use proto::temporal::api::workflowservice::v1 as service;
-use proto::Message;
 use sha2::{Digest, Sha256};
 use statemachine::op::op::Kind;
-use statemachine::op::{answer, NamespaceMetadata};
+use statemachine::op::{NamespaceMetadata, answer};
 use statemachine::standalone::options::{check_mask, has_path};
 use statemachine::standalone::start::scheduled;
-use statemachine::{tables, QueueKey, Reject, Rule, TaskType};
+use statemachine::{QueueKey, Reject, Rule, TaskType, tables};
 use tokio::time::Instant;
 
 use super::visibility::{count_matches, executions, list_page};
 use super::{activity_control, assemble};
 use crate::call::Call;
 use crate::errors::ApiError;
-use crate::frontend::{namespace_metadata, require_registered, Frontend, Namespace, CALL_TIMEOUT};
+use crate::frontend::{CALL_TIMEOUT, Frontend, Namespace, namespace_metadata, require_registered};
 use crate::quotas::LongPoll;
 use crate::search_attributes;
 use crate::validate::{self, ID_BYTES_MAX};

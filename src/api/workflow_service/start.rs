@@ -6,14 +6,14 @@ use proto::temporal::api::workflowservice::v1::{
     StartWorkflowExecutionResponse,
 };
 use statemachine::op::op::Kind;
-use statemachine::op::{answer, SignalWithStart, StartWorkflow};
-use statemachine::{state, Reject};
+use statemachine::op::{SignalWithStart, StartWorkflow, answer};
+use statemachine::{Reject, state};
 use tokio::time::Instant;
 
 use super::assemble;
 use crate::call::Call;
 use crate::errors::ApiError;
-use crate::frontend::{namespace_metadata, require_registered, Done, Frontend, Namespace, CALL_TIMEOUT};
+use crate::frontend::{CALL_TIMEOUT, Done, Frontend, Namespace, namespace_metadata, require_registered};
 use crate::stored_usage::require_room;
 use crate::{search_attributes, validate};
 

@@ -2,11 +2,12 @@
 
 use everstep_base::nexus::{self, links};
 use everstep_base::{http_json as json, proto_json};
-use everstep_effects::nexus::{SystemHandler, SYSTEM_ENDPOINT};
+use everstep_effects::nexus::{SYSTEM_ENDPOINT, SystemHandler};
 use futures::future::BoxFuture;
 use prost::Name;
-use proto::everstep::nexus::v1::{outcome, reply, Reply, Success};
-use proto::temporal::api::command::v1::{command, Command, ScheduleNexusOperationCommandAttributes};
+use proto::Message;
+use proto::everstep::nexus::v1::{Reply, Success, outcome, reply};
+use proto::temporal::api::command::v1::{Command, ScheduleNexusOperationCommandAttributes, command};
 use proto::temporal::api::common::v1::Payload;
 use proto::temporal::api::nexus::v1::StartOperationRequest;
 use proto::temporal::api::workflowservice::v1::workflow_service_server::SERVICE_NAME;
@@ -14,16 +15,15 @@ use proto::temporal::api::workflowservice::v1::{
     SignalWithStartWorkflowExecutionRequest as Request, SignalWithStartWorkflowExecutionResponse as Response,
 };
 use proto::weight::Shape;
-use proto::Message;
 use statemachine::time::SECOND;
-use statemachine::{budget, failure, state, Reject};
+use statemachine::{Reject, budget, failure, state};
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use super::start;
+use crate::Frontend;
 use crate::errors::ApiError;
 use crate::frontend::{name_of, namespace_error};
-use crate::Frontend;
 
 const OPERATION: &str = "SignalWithStartWorkflowExecution";
 /// By this much the time of the target's shard may be behind the caller's.
@@ -145,7 +145,7 @@ fn succeeded(response: &Response, is_plain: bool) -> Reply {
 fn failed(status: &Status) -> Reply {
     let kind = match status.code() {
         Code::Unavailable | Code::DeadlineExceeded | Code::ResourceExhausted | Code::Aborted | Code::Internal => {
-            return nexus::error(nexus::failure::handler_error("INTERNAL", status.message()))
+            return nexus::error(nexus::failure::handler_error("INTERNAL", status.message()));
         }
         Code::AlreadyExists => "WorkflowExecutionAlreadyStarted".into(),
         code => format!("{code:?}"),

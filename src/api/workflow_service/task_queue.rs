@@ -17,15 +17,15 @@ use proto::temporal::api::workflowservice::v1::{
 };
 use statemachine::deployment::routing::QueueRouting;
 use statemachine::deployment::version;
-use statemachine::deployment::version::{dotted, UNVERSIONED};
+use statemachine::deployment::version::{UNVERSIONED, dotted};
 use statemachine::time::{duration, nanos_of_timestamp, timestamp};
-use statemachine::{tables, QueueKey, Reject, Rule, TaskType};
-use tokio::time::{sleep, Instant};
+use statemachine::{QueueKey, Reject, Rule, TaskType, tables};
+use tokio::time::{Instant, sleep};
 
 use super::deployment;
 use crate::call::Call;
 use crate::errors::ApiError;
-use crate::frontend::{Frontend, CALL_TIMEOUT};
+use crate::frontend::{CALL_TIMEOUT, Frontend};
 use crate::validate;
 
 /// Priority level shown for an empty queue.

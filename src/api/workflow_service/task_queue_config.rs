@@ -4,15 +4,15 @@ use proto::temporal::api::enums::v1::TaskQueueType;
 use proto::temporal::api::workflowservice::v1::update_task_queue_config_request::RateLimitUpdate;
 use proto::temporal::api::workflowservice::v1::{UpdateTaskQueueConfigRequest, UpdateTaskQueueConfigResponse};
 use statemachine::concurrency::limits::KEY_BYTES_MAX;
-use statemachine::concurrency::{queue_of, ACTIVITIES};
+use statemachine::concurrency::{ACTIVITIES, queue_of};
 use statemachine::op::op::Kind;
-use statemachine::op::{answer, UpdateQueueConfig};
+use statemachine::op::{UpdateQueueConfig, answer};
 use statemachine::{Reject, Rule};
 
 use super::concurrency::await_fences;
 use crate::call::Call;
 use crate::errors::ApiError;
-use crate::frontend::{Frontend, CALL_TIMEOUT};
+use crate::frontend::{CALL_TIMEOUT, Frontend};
 use crate::validate;
 
 /// Maximum length of the reason for changing a limit (Temporal: limit.maxIDLength).

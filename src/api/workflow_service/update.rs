@@ -12,15 +12,15 @@ use proto::temporal::api::workflowservice::v1::{
     PollWorkflowExecutionUpdateRequest, PollWorkflowExecutionUpdateResponse, UpdateWorkflowExecutionRequest,
     UpdateWorkflowExecutionResponse,
 };
-use statemachine::op::op::Kind;
-use statemachine::op::{answer, AdmitUpdate, UpdateAnswer};
-use statemachine::reject::code;
 use statemachine::Reject;
+use statemachine::op::op::Kind;
+use statemachine::op::{AdmitUpdate, UpdateAnswer, answer};
+use statemachine::reject::code;
 use tokio::time::Instant;
 
 use crate::call::Call;
 use crate::errors::ApiError;
-use crate::frontend::{namespace_metadata, Done, Frontend, Namespace, CALL_TIMEOUT};
+use crate::frontend::{CALL_TIMEOUT, Done, Frontend, Namespace, namespace_metadata};
 use crate::quotas::LongPoll;
 use crate::validate;
 

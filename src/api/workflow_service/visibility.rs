@@ -1,9 +1,9 @@
 //! Lists and counts workflows.
 
 use bytes::Bytes;
-use everstep_base::token::{bad_page_token, ListPage, TokenKind};
+use everstep_base::token::{ListPage, TokenKind, bad_page_token};
 use everstep_reads::requests::list_page::Filter;
-use everstep_reads::requests::{self, scope, CountMatches, Entry, ListKind, Search};
+use everstep_reads::requests::{self, CountMatches, Entry, ListKind, Search, scope};
 use everstep_reads::visibility;
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use proto::temporal::api::workflowservice::v1 as service;
@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use crate::call::Call;
 use crate::errors::ApiError;
-use crate::frontend::{Frontend, Namespace, CALL_TIMEOUT};
+use crate::frontend::{CALL_TIMEOUT, Frontend, Namespace};
 
 pub async fn list(
     frontend: &Frontend,
@@ -127,11 +127,7 @@ pub(super) async fn search_shards<S: Search>(
 
 pub(super) fn page_size(frontend: &Frontend, namespace: &Namespace, asked: i32) -> i32 {
     let max = frontend.settings(namespace).frontend.list_page_max;
-    if asked <= 0 {
-        max
-    } else {
-        asked.min(max)
-    }
+    if asked <= 0 { max } else { asked.min(max) }
 }
 
 pub(super) fn open_token(frontend: &Frontend, namespace: &Namespace, token: &[u8]) -> Result<Bytes, ApiError> {

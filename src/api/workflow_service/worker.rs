@@ -1,7 +1,7 @@
 //! Worker heartbeats and shutdown, and lists of workers.
 
 use bytes::Bytes;
-use everstep_base::token::{bad_page_token, ListPage, TokenKind};
+use everstep_base::token::{ListPage, TokenKind, bad_page_token};
 use everstep_reads::query::WorkerQuery;
 use proto::temporal::api::taskqueue::v1::TaskQueue;
 use proto::temporal::api::worker::v1::{WorkerHeartbeat, WorkerInfo, WorkerListInfo};

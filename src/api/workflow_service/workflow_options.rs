@@ -5,14 +5,14 @@ use proto::temporal::api::workflow::v1::WorkflowExecutionOptions;
 use proto::temporal::api::workflowservice::v1::{
     UpdateWorkflowExecutionOptionsRequest, UpdateWorkflowExecutionOptionsResponse,
 };
-use statemachine::op::op::Kind;
-use statemachine::op::{answer, UpdateWorkflowOptions};
-use statemachine::workflow::options::check_mask;
 use statemachine::Reject;
+use statemachine::op::op::Kind;
+use statemachine::op::{UpdateWorkflowOptions, answer};
+use statemachine::workflow::options::check_mask;
 
 use crate::call::Call;
 use crate::errors::ApiError;
-use crate::frontend::{namespace_metadata, Frontend, CALL_TIMEOUT};
+use crate::frontend::{CALL_TIMEOUT, Frontend, namespace_metadata};
 use crate::validate;
 
 pub async fn update(

@@ -10,7 +10,7 @@
 //!
 //! Claims are never encrypted, so a node with a wrong key, or with none, is fenced like any other.
 
-use anyhow::{bail, ensure, Context};
+use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use everstep_base::boxed;
 use everstep_cluster::{RecoveryPlan, SYSTEM_SHARD};
@@ -19,8 +19,8 @@ use proto::everstep::admin::v1::Survey;
 use statemachine::access::RECOVERED;
 use statemachine::time::SECOND;
 
-use crate::objects::{members_after, Members, Progress, PROGRESS};
-use crate::{format_time, Storage};
+use crate::objects::{Members, PROGRESS, Progress, members_after};
+use crate::{Storage, format_time};
 
 const UNSEALED: &str = "unsealed";
 /// The object with which a new standby tries the storage.

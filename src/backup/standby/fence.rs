@@ -7,13 +7,13 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{anyhow, ensure, Context};
+use anyhow::{Context, anyhow, ensure};
 use everstep_base::periodic;
 use everstep_base::simulation::{self, Safeguard};
-use everstep_cluster::{ReadOnly, Server, SYSTEM_SHARD};
+use everstep_cluster::{ReadOnly, SYSTEM_SHARD, Server};
 use statemachine::access::RECOVERED;
 use statemachine::op::SealShard;
-use tokio::time::{sleep, timeout, Instant};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::claims::{Claims, Standbys};
 use crate::Storage;
@@ -195,7 +195,8 @@ impl Fence {
             "{}/{} is missing, although this cluster had a standby: is the storage mounted? If no standby was promoted, \
              delete all standbys, then create that object with any content, and new standbys",
             self.storage,
-            claims.probe());
+            claims.probe()
+        );
         directory.extend_lease(lease_end);
         self.server.update_fencing(|own| own.has_standby |= has_standby).await;
         if let Some(wanted) = self.server.do_all_need_the_lease().filter(|wanted| *wanted != has_lease) {

@@ -7,20 +7,20 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{anyhow, bail, ensure, Context};
+use anyhow::{Context, anyhow, bail, ensure};
 use everstep_base::{boxed, periodic};
-use everstep_cluster::{Consistency, FetchError, RouteError, Server, Target, SYSTEM_SHARD};
+use everstep_cluster::{Consistency, FetchError, RouteError, SYSTEM_SHARD, Server, Target};
 use futures::future::{join_all, try_join_all};
 use proto::everstep::admin::v1::FencingStatus;
-use statemachine::op::{answer, op, Op};
+use statemachine::op::{Op, answer, op};
 use statemachine::standby::{self, Advance, Kind, Primary, Stage, Standby};
-use tokio::time::{sleep, Instant};
+use tokio::time::{Instant, sleep};
 
 use super::claims::{Claim, Claims};
 use super::log_reader::LogReader;
 use super::promotion;
-use crate::objects::{Progress, PROGRESS};
-use crate::{open_existing, Keys, Storage};
+use crate::objects::{PROGRESS, Progress};
+use crate::{Keys, Storage, open_existing};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval at which `progress.json` is read while it brings nothing new.

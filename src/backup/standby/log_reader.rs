@@ -7,17 +7,17 @@ use anyhow::{bail, ensure};
 use bytes::Bytes;
 use everstep_base::blocking;
 use futures::future::{join_all, try_join_all};
-use proto::everstep::peer::v1::{Entry, EntryKind};
 use proto::Message;
+use proto::everstep::peer::v1::{Entry, EntryKind};
 use statemachine::split::FIRST_INDEX;
 use statemachine::standby::{Replay, Standby};
 use statemachine::tables::ShardRow;
-use statemachine::{op, shard_row_for, Format};
+use statemachine::{Format, op, shard_row_for};
 use tokio::time::Instant;
 
-use crate::checks::read_segment;
-use crate::objects::{Description, LogName, Progress, ShardObjects, CLUSTER};
 use crate::Storage;
+use crate::checks::read_segment;
+use crate::objects::{CLUSTER, Description, LogName, Progress, ShardObjects};
 
 /// No further segment is read while this many bytes of entries wait.
 const AHEAD_BYTES: usize = 8 << 20;

@@ -7,25 +7,25 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{bail, ensure, Context};
+use anyhow::{Context, bail, ensure};
 use everstep_base::simulation::{self, Safeguard};
 use everstep_cluster::failover::{known_claims, standby_error};
-use everstep_cluster::{ReadOnly, Server, Target, SYSTEM_SHARD};
+use everstep_cluster::{ReadOnly, SYSTEM_SHARD, Server, Target};
 use everstep_objectstore::Inconclusive;
 use futures::future::try_join_all;
 use proto::everstep::admin::v1::{PromoteStandbyRequest, PromoteStandbyResponse};
+use statemachine::Rule;
 use statemachine::op::SealShard;
 use statemachine::standby::{Cut, End, Fenced, Kind, Primary, Stage, Standby};
 use statemachine::tables::ShardRow;
-use statemachine::Rule;
-use tokio::time::{sleep, timeout, Instant};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::claims::{Claim, Claims, Succeeded};
 use super::fence::LEASE;
 use super::follower::{commit, read_progress};
 use super::log_reader::listed_progress;
-use crate::objects::{Progress, PROGRESS};
-use crate::{format_time, Storage};
+use crate::objects::{PROGRESS, Progress};
+use crate::{Storage, format_time};
 
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a planned promotion waits for the primary's seal.
@@ -149,7 +149,9 @@ async fn claim_seal(server: &Arc<Server>, before: &Standby) -> anyhow::Result<Se
             "the primary is not sealed as of {}, the moment that this standby has reached: {}run `everstep cluster seal` \
              there, or use --force if the primary is lost",
             format_time(row(server)?.reached),
-            server.primary_seal().map_or("", |_| "its seal was half undone, so repeat `everstep cluster unseal`, and then ")
+            server
+                .primary_seal()
+                .map_or("", |_| "its seal was half undone, so repeat `everstep cluster unseal`, and then ")
         );
         sleep(CHECK_INTERVAL * 5).await;
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{ensure, Context};
+use anyhow::{Context, ensure};
 use everstep_cluster::{Failover, RouteError, Server};
 use proto::everstep::admin::v1::{PromoteStandbyRequest, PromoteStandbyResponse};
 use statemachine::access::RECOVERED;
@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::claims::Claims;
-use super::{promotion, Fence};
+use super::{Fence, promotion};
 use crate::Storage;
 
 /// How long a seal, or its undoing, waits for the storage. Neither takes silence for an answer.

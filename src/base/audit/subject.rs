@@ -6,9 +6,9 @@ use std::sync::LazyLock;
 
 use prost::Name;
 use prost_reflect::{DescriptorPool, DynamicMessage, MapKey, MessageDescriptor, MethodDescriptor, Value};
+use proto::Message;
 use proto::everstep::admin::v1::SettingChange;
 use proto::temporal::api::workflowservice::v1::update_task_queue_config_request::ConcurrencyLimitUpdate;
-use proto::Message;
 use statemachine::concurrency::limits;
 use statemachine::settings::VALUES_MAX;
 use statemachine::text::truncate;
@@ -214,7 +214,7 @@ mod tests {
 
     #[test]
     fn a_batch_names_its_operation() {
-        use proto::temporal::api::workflowservice::v1::{start_batch_operation_request, StartBatchOperationRequest};
+        use proto::temporal::api::workflowservice::v1::{StartBatchOperationRequest, start_batch_operation_request};
         let operation = Some(start_batch_operation_request::Operation::DeletionOperation(Default::default()));
         assert_eq!(
             pairs(&of(&StartBatchOperationRequest { operation, ..Default::default() })),

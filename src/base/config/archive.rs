@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{ensure, Error};
+use anyhow::{Error, ensure};
 
 setting::section! {
     /// Where namespaces may [archive](archive.md) their closed workflows. Use the same settings on every node.

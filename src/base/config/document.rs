@@ -6,8 +6,8 @@ use toml::Value;
 
 use super::dynamic::{self, Rule};
 use super::{
-    amount, live, Archive, Audit, Auth, Backup, Batches, Bootstrap, Callbacks, Config, Features, Frontend, Limits,
-    Listen, Log, Login, PeerTls, RaftConfig, StorageConfig, Tls, Traces, Web,
+    Archive, Audit, Auth, Backup, Batches, Bootstrap, Callbacks, Config, Features, Frontend, Limits, Listen, Log,
+    Login, PeerTls, RaftConfig, StorageConfig, Tls, Traces, Web, amount, live,
 };
 
 /// Returns every key with its doc comment, in the order of `docs/config.md`. Fields without a doc comment are nested

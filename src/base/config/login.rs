@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{ensure, Error};
+use anyhow::{Error, ensure};
 
 use super::Auth;
 

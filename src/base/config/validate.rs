@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use anyhow::{anyhow, ensure, Error};
+use anyhow::{Error, anyhow, ensure};
 
-use super::{address, Config};
+use super::{Config, address};
 
 pub(super) fn check(config: &Config) -> anyhow::Result<()> {
     ensure!(!config.cluster_id.is_empty(), "cluster_id: must not be empty");

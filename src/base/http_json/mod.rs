@@ -15,7 +15,7 @@ use prost_reflect::{FieldDescriptor, MessageDescriptor};
 use tonic::Code;
 
 pub use self::read::read_leaf;
-pub use self::read::{read, Options};
+pub use self::read::{Options, read};
 pub use self::text::pretty;
 pub use self::write::write;
 

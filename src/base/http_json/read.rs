@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use prost::encoding::{encode_key, encode_varint, int32, string, WireType};
 use prost::Message;
+use prost::encoding::{WireType, encode_key, encode_varint, int32, string};
 use prost_reflect::{DynamicMessage, EnumDescriptor, FieldDescriptor, Kind, MessageDescriptor};
 use proto::temporal::api::common::v1::Payload;
 use tonic::Status;
 
 use super::text::Cursor;
-use super::{excerpt, field_named, is_well_known, shorthand, PAYLOAD, PAYLOADS};
+use super::{PAYLOAD, PAYLOADS, excerpt, field_named, is_well_known, shorthand};
 
 /// Maximum nesting of messages, as in protobuf's decoders. The JSON inside a payload does not count.
 const DEPTH_MAX: usize = 100;

@@ -9,7 +9,7 @@
 use bytes::Bytes;
 use proto::temporal::api::common::v1::Payload;
 
-use super::text::{compact, Cursor};
+use super::text::{Cursor, compact};
 
 const TYPE_KEY: &str = "\"_protoMessageType\"";
 const NULL_IN_LONG_FORM: &[u8] = br#"{"metadata":{"encoding":"YmluYXJ5L251bGw="}}"#;

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::error::Error;
 
-use base64::prelude::{Engine, BASE64_STANDARD};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use prost_reflect::{DynamicMessage, Kind, MapKey, MessageDescriptor, ReflectMessage, Value};
 use proto::temporal::api::common::v1::Payloads;
 use serde::Serialize;
 use tonic::Status;
 
-use super::{is_well_known, shorthand, PAYLOAD, PAYLOADS};
+use super::{PAYLOAD, PAYLOADS, is_well_known, shorthand};
 
 /// Converts an encoded message. A time or a duration that is out of range becomes the nearest one that has a JSON form.
 pub fn write(message: MessageDescriptor, encoded: Bytes, shorthand: bool) -> Result<Vec<u8>, Status> {

@@ -2,19 +2,19 @@
 
 use std::collections::BTreeMap;
 
-use base64::engine::general_purpose::STANDARD;
 use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::header::{ACCEPT_ENCODING, AUTHORIZATION, CONTENT_TYPE, USER_AGENT};
 use http::{HeaderMap, HeaderValue, StatusCode};
 use http_body_util::Full;
 use percent_encoding::percent_decode_str;
-use proto::everstep::nexus::v1::{outcome, reply, CancelAccepted, Reply, Success};
+use proto::everstep::nexus::v1::{CancelAccepted, Reply, Success, outcome, reply};
 use proto::temporal::api::enums::v1::NexusHandlerErrorRetryBehavior as Behavior;
-use proto::temporal::api::failure::v1::failure::FailureInfo;
 use proto::temporal::api::failure::v1::Failure;
-use proto::temporal::api::nexus::v1::request::Variant;
+use proto::temporal::api::failure::v1::failure::FailureInfo;
 use proto::temporal::api::nexus::v1::Request;
+use proto::temporal::api::nexus::v1::request::Variant;
 use serde_json::Value;
 
 use super::failure::{self, call_error};

@@ -3,8 +3,8 @@
 
 use bytes::Bytes;
 use mime::Mime;
-use proto::temporal::api::common::v1::Payload;
 use proto::Message;
+use proto::temporal::api::common::v1::Payload;
 
 const OWN_TYPE: &str = "application/x-temporal-payload";
 /// The encoding of a payload that keeps its content type, because Temporal has no name for it.

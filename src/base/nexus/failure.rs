@@ -3,11 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use http::StatusCode;
 use prost::Name;
-use proto::everstep::nexus::v1::{outcome, Outcome};
+use proto::Message;
+use proto::everstep::nexus::v1::{Outcome, outcome};
 use proto::temporal::api::common::v1::{Payload, Payloads};
 use proto::temporal::api::enums::v1::NexusHandlerErrorRetryBehavior as Behavior;
 use proto::temporal::api::failure::v1::failure::FailureInfo;
@@ -15,9 +16,8 @@ use proto::temporal::api::failure::v1::{
     ApplicationFailureInfo, CanceledFailureInfo, Failure, NexusHandlerFailureInfo,
 };
 use proto::temporal::api::nexus::v1::Failure as OlderFailure;
-use proto::Message;
 use serde_json::value::RawValue;
-use serde_json::{json, Map, Value};
+use serde_json::{Map, Value, json};
 
 use crate::proto_json::{from_json, from_value, to_json};
 

@@ -5,14 +5,14 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use http::HeaderMap;
-use percent_encoding::{percent_decode_str, utf8_percent_encode, AsciiSet, NON_ALPHANUMERIC};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use prost::Name;
+use proto::Message;
+use proto::temporal::api::common::v1::Link;
 use proto::temporal::api::common::v1::link::workflow_event::{EventReference, Reference, RequestIdReference};
 use proto::temporal::api::common::v1::link::{Activity, NexusOperation, Variant, WorkflowEvent};
-use proto::temporal::api::common::v1::Link;
 use proto::temporal::api::enums::v1::EventType;
 use proto::temporal::api::nexus::v1::Link as NexusLink;
-use proto::Message;
 use statemachine::state;
 use statemachine::text::pascal_case;
 

@@ -12,7 +12,7 @@ pub mod headers;
 pub mod links;
 pub mod server;
 
-use proto::everstep::nexus::v1::{outcome, reply, Outcome, Reply};
+use proto::everstep::nexus::v1::{Outcome, Reply, outcome, reply};
 use proto::temporal::api::failure::v1::Failure;
 
 /// The callback URL of operations whose handler runs in the same cluster.

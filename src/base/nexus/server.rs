@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, Response, StatusCode};
-use proto::everstep::nexus::v1::{outcome, reply, Outcome, Reply, Success};
+use proto::everstep::nexus::v1::{Outcome, Reply, Success, outcome, reply};
 use proto::temporal::api::common::v1::Payload;
 use proto::temporal::api::enums::v1::NexusHandlerErrorRetryBehavior as Behavior;
-use proto::temporal::api::failure::v1::failure::FailureInfo;
 use proto::temporal::api::failure::v1::Failure;
+use proto::temporal::api::failure::v1::failure::FailureInfo;
 use proto::temporal::api::nexus::v1::request::{Capabilities, Variant};
 use proto::temporal::api::nexus::v1::{CancelOperationRequest, Request, StartOperationRequest};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 use super::{client, content, failure, headers, links};
 

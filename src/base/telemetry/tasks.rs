@@ -185,7 +185,7 @@ fn count(names: Labels, ending: Ending, more: u64) {
         Ending::Run(Status::ContinuedAsNew) => ("workflow_continued_as_new", RUN),
         Ending::Run(Status::Unspecified | Status::Running | Status::Paused) => return,
         Ending::TaskTimedOut(kind) => {
-            return count_timeout(kind, "TimerActiveTaskWorkflowTaskTimeout", names.namespace, more)
+            return count_timeout(kind, "TimerActiveTaskWorkflowTaskTimeout", names.namespace, more);
         }
         Ending::ActivityCompleted => ("activity_success", "RespondActivityTaskCompleted"),
         Ending::ActivityFailed => ("activity_task_fail", "RespondActivityTaskFailed"),

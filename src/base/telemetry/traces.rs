@@ -5,8 +5,8 @@
 //! proposal, and the proposal's replication on the leader. The trace id travels to other nodes with the proposal.
 
 use std::future::Future;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -17,10 +17,10 @@ use opentelemetry::trace::{FutureExt, SpanKind, TraceContextExt, Tracer, TracerP
 use opentelemetry::{Context, KeyValue};
 use opentelemetry_otlp::tonic_types::transport::ClientTlsConfig;
 use opentelemetry_otlp::{SpanExporter, WithExportConfig, WithTonicConfig};
+use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::error::OTelSdkResult;
 use opentelemetry_sdk::propagation::TraceContextPropagator;
 use opentelemetry_sdk::trace::{Sampler, SdkTracer, SdkTracerProvider, SpanData, SpanExporter as Export};
-use opentelemetry_sdk::Resource;
 use tonic::Code;
 
 use super::throttle::Throttle;

@@ -3,16 +3,16 @@
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-use anyhow::{ensure, Context};
-use base64::engine::general_purpose::STANDARD;
+use anyhow::{Context, ensure};
 use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use fs_err::os::unix::fs::OpenOptionsExt;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
 };
 use time::OffsetDateTime;
 
-use super::certificate::{date, in_pem, Certificate, DAY};
+use super::certificate::{Certificate, DAY, date, in_pem};
 
 /// Validity of a CA: ten years.
 const CA_DAYS: i64 = 3653;
@@ -133,7 +133,7 @@ fn pem(certificate: &Certificate) -> String {
 /// Replaces a file atomically, because a running node may read it at any time. An existing file keeps its owner and
 /// mode.
 fn write(path: &Path, content: &str, mode: u32) -> anyhow::Result<()> {
-    use std::os::unix::fs::{fchown, MetadataExt};
+    use std::os::unix::fs::{MetadataExt, fchown};
 
     let new = path.with_extension("new");
     fs_err::remove_file(&new).ok();

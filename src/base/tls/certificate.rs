@@ -4,8 +4,8 @@ use std::net::IpAddr;
 
 use anyhow::{anyhow, ensure};
 use chrono::DateTime;
-use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::CertificateDer;
+use tokio_rustls::rustls::pki_types::pem::PemObject;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate, X509Version};
 
 pub(super) const DAY: i64 = 86_400;

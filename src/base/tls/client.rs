@@ -7,23 +7,23 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use anyhow::{anyhow, Context};
+use anyhow::{Context, anyhow};
 use futures::FutureExt;
 use http::Uri;
 use hyper_util::rt::TokioIo;
 use parking_lot::RwLock;
 use tokio::io::AsyncBufRead;
 use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::{ClientConfig, ProtocolVersion, RootCertStore};
-use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Endpoint};
 
-use super::cause::{answered_without_tls, of_handshake, Other};
-use super::{provider, Credentials, Stream};
+use super::cause::{Other, answered_without_tls, of_handshake};
+use super::{Credentials, Stream, provider};
 use crate::telemetry::throttle::Throttle;
-use crate::transport::{self, open_tcp, Io};
+use crate::transport::{self, Io, open_tcp};
 
 /// Shortest time between two warnings about one server and cause.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);

@@ -3,12 +3,12 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use anyhow::{anyhow, ensure, Context};
+use anyhow::{Context, anyhow, ensure};
+use tokio_rustls::rustls::RootCertStore;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use tokio_rustls::rustls::RootCertStore;
 
-use super::certificate::{in_pem, without_mark, Certificate};
+use super::certificate::{Certificate, in_pem, without_mark};
 
 /// The certificate, key and CA files that `[tls]` or `[peer_tls]` names.
 #[derive(Debug, Clone, PartialEq, Eq)]

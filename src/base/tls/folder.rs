@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{bail, ensure};
 use tokio_rustls::rustls::pki_types::ServerName;
 
-use super::ca::{is_ours, read, Ca, CA_FILE, KEY};
+use super::ca::{CA_FILE, Ca, KEY, is_ours, read};
 use super::certificate::Certificate;
 
 const CLIENT: &str = "client";

@@ -26,13 +26,13 @@ use std::sync::Arc;
 pub use cause::explain;
 pub use certificate::date;
 pub use client::{ClientTls, Connector};
-pub use credentials::{system_cas, trusted_cas, Credentials, Files};
-pub use folder::{create_files, CreatedFiles, Folder, Issued};
+pub use credentials::{Credentials, Files, system_cas, trusted_cas};
+pub use folder::{CreatedFiles, Folder, Issued, create_files};
 pub use reload::keep_current;
 pub use section::Section;
 pub use server::{Clients, ServerTls};
 pub use stream::Stream;
-use tokio_rustls::rustls::crypto::{ring, CryptoProvider};
+use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 
 #[expect(
     deprecated,

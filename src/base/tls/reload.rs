@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::certificate::DAY;
 use super::Section;
+use super::certificate::DAY;
 
 /// How often the certificate files are checked for changes.
 const INTERVAL: Duration = Duration::from_secs(10);

@@ -4,13 +4,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{anyhow, bail, ensure, Context};
+use anyhow::{Context, anyhow, bail, ensure};
 use tokio_rustls::rustls::pki_types::{ServerName, UnixTime};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
 
-use super::certificate::{date, DAY};
+use super::certificate::{DAY, date};
 use super::server::has_name;
-use super::{provider, ClientTls, Clients, Credentials, Files, ServerTls};
+use super::{ClientTls, Clients, Credentials, Files, ServerTls, provider};
 use crate::config::{PeerTls, Tls};
 
 /// A certificate that expires within this time causes a warning.

@@ -3,9 +3,10 @@
 use std::io;
 use std::sync::Arc;
 
-use anyhow::{anyhow, Context};
+use anyhow::{Context, anyhow};
 use parking_lot::RwLock;
 use tokio::net::TcpStream;
+use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::client::danger::HandshakeSignatureValid;
 use tokio_rustls::rustls::client::verify_server_name;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -14,10 +15,9 @@ use tokio_rustls::rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use tokio_rustls::rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, ServerConfig, SignatureScheme,
 };
-use tokio_rustls::TlsAcceptor;
 
-use super::cause::{of_handshake, Other};
-use super::{provider, Credentials, Stream};
+use super::cause::{Other, of_handshake};
+use super::{Credentials, Stream, provider};
 
 /// First byte of a TLS connection: a handshake record.
 const HANDSHAKE: u8 = 0x16;

@@ -7,10 +7,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{bail, ensure, Context};
+use anyhow::{Context, bail, ensure};
 use clap::Subcommand;
-use everstep_backup::{self as backup, format_time, Copies, Keys, RestoreOptions, Storage};
-use everstep_base::config::{duration, Config};
+use everstep_backup::{self as backup, Copies, Keys, RestoreOptions, Storage, format_time};
+use everstep_base::config::{Config, duration};
 use everstep_base::output::Output;
 use everstep_objectstore::KeyError;
 use serde_json::json;
@@ -285,7 +285,9 @@ impl Create {
         let moment = format_time(moment);
         let has_gaps = !copies.take_gaps().is_empty();
         if has_gaps {
-            eprintln!("Some earlier moments cannot be restored: the nodes no longer have their log. See `everstep backup list`.");
+            eprintln!(
+                "Some earlier moments cannot be restored: the nodes no longer have their log. See `everstep backup list`."
+            );
         }
         output.print(
             &format!("The cluster can be restored to {moment}\n"),
@@ -361,7 +363,9 @@ impl Restore {
             text += SPREAD;
         }
         if let Err(error) = &restored.recorded {
-            eprintln!("warning: the standbys of this cluster cannot be told of the restore, so promote none of them: {error:#}");
+            eprintln!(
+                "warning: the standbys of this cluster cannot be told of the restore, so promote none of them: {error:#}"
+            );
         }
         let successor = restored.successor.unwrap_or_else(|error| {
             eprintln!("warning: it is unknown whether a standby took this cluster's place: {error:#}");
@@ -372,7 +376,9 @@ impl Restore {
         }
         let backup::LaterExports { sealed, deleted, reopened, is_incomplete } = &restored.later_exports;
         for name in sealed {
-            text += &format!("\nThe namespace {name:?} was exported later, so it is sealed. `everstep export undo --force` opens it.");
+            text += &format!(
+                "\nThe namespace {name:?} was exported later, so it is sealed. `everstep export undo --force` opens it."
+            );
         }
         for name in deleted {
             text += &format!("\nThe namespace {name:?} was exported later, so its unfinished import is deleted.");
@@ -383,7 +389,9 @@ impl Restore {
             );
         }
         if *is_incomplete {
-            eprintln!("warning: some of the later log cannot be read, so a namespace that was exported since may be open here too");
+            eprintln!(
+                "warning: some of the later log cannot be read, so a namespace that was exported since may be open here too"
+            );
         }
         let json = json!({
             "cluster_id": name, "uuid": uuid, "moment": moment, "frozen": self.frozen, "damaged": damaged,

@@ -1,7 +1,7 @@
 //! Describes backups, as text and as JSON.
 
-use everstep_backup::{format_time, Problem, Rehearsal, StoredCluster, TimeRange, Verified};
-use serde_json::{json, Value};
+use everstep_backup::{Problem, Rehearsal, StoredCluster, TimeRange, Verified, format_time};
+use serde_json::{Value, json};
 
 type Rehearsed = anyhow::Result<Vec<Rehearsal>>;
 

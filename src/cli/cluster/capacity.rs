@@ -13,7 +13,7 @@ use proto::everstep::admin::v1::{
 use serde_json::json;
 use statemachine::state;
 
-use super::change::{report, wait, Waiting};
+use super::change::{Waiting, report, wait};
 use crate::nodes::Nodes;
 
 /// Time after which every node that works has applied a change.

@@ -5,14 +5,14 @@ use std::time::{Duration, Instant};
 use anyhow::bail;
 use everstep_base::config::duration;
 use everstep_base::output::Output;
-use everstep_cluster::{member_state, VOTERS_MIN};
+use everstep_cluster::{VOTERS_MIN, member_state};
 use proto::everstep::admin::v1 as admin;
 use proto::everstep::admin::v1::{ClusterStatusResponse, ShardStatus};
 use statemachine::state::MemberState;
 use tonic::{Response, Status};
 
 use crate::confirm::Confirm;
-use crate::nodes::{refusal, Nodes};
+use crate::nodes::{Nodes, refusal};
 
 const STATUS_INTERVAL: Duration = Duration::from_millis(300);
 
@@ -127,7 +127,9 @@ impl Join {
     pub(super) async fn run(self, output: Output) -> anyhow::Result<String> {
         let id = self.node;
         if self.nodes.status().await.is_ok_and(|status| status.removed_nodes.contains(&id)) {
-            bail!("node {id} was removed, and an id is used only once: start it with a new one, and an empty data directory");
+            bail!(
+                "node {id} was removed, and an id is used only once: start it with a new one, and an empty data directory"
+            );
         }
         let joined = |status: &ClusterStatusResponse| {
             status
@@ -136,8 +138,10 @@ impl Join {
                 .any(|node| node.node_id == id && node.up && member_state(&node.member) == MemberState::Active)
                 && everstep_cluster::has_its_share(status, id)
         };
-        let missing = format!("node {id} is not in its place yet: see `everstep cluster status`. If that does not list it, start it with \
-             `join` in its configuration");
+        let missing = format!(
+            "node {id} is not in its place yet: see `everstep cluster status`. If that does not list it, start it with \
+             `join` in its configuration"
+        );
         wait(&self.nodes, self.timeout, &joined, &missing, output).await?;
         Ok(format!("node {id} is in its place"))
     }

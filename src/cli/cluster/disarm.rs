@@ -5,7 +5,7 @@ use everstep_cluster::removed_with_writes;
 use proto::everstep::admin::v1::DisarmRequest;
 
 use crate::confirm::Confirm;
-use crate::nodes::{refusal, Nodes};
+use crate::nodes::{Nodes, refusal};
 
 #[derive(clap::Args)]
 pub(super) struct Disarm {

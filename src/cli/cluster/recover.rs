@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{anyhow, bail, ensure, Context};
+use anyhow::{Context, anyhow, bail, ensure};
 use everstep_backup::{self as backup, Succeeded};
 use everstep_base::config::Config;
 use everstep_base::tls::{Connector, Section};
@@ -16,8 +16,7 @@ use crate::server::MemberFile;
 
 const SEALS: &str =
     "From version 0.4.0 on, they are SEALED if they reach the backup storage: for a drill, remove [backup] first.\n";
-const MAY_WRITE: &str =
-    "Keep the lost nodes off: if they run again and cannot reach this one, both sides can accept writes.\n\
+const MAY_WRITE: &str = "Keep the lost nodes off: if they run again and cannot reach this one, both sides can accept writes.\n\
      Nodes that joined while this one was away are lost too, even if they are not named here.\n";
 
 #[derive(clap::Args)]
@@ -102,8 +101,10 @@ impl Recover {
         let (uuid, survivors) = (plan.uuid.clone(), list(&plan.survivors));
         recovery.run(plan)?;
         if !is_alone {
-            return Ok(format!("node {node} has the plan {uuid}. Once each of the nodes {survivors} has printed this UUID, replace their `peers` by \
-                 `join` with each other's addresses, and start them. They change nothing until all run with the same plan"));
+            return Ok(format!(
+                "node {node} has the plan {uuid}. Once each of the nodes {survivors} has printed this UUID, replace their `peers` by \
+                 `join` with each other's addresses, and start them. They change nothing until all run with the same plan"
+            ));
         }
         Ok(format!(
             "node {node} is now a cluster of its own: remove the other nodes from its `peers`, start it, and add new nodes with `join`"
@@ -130,13 +131,17 @@ impl Recover {
         match claimed {
             Err(error) if error.is::<Succeeded>() => Err(error),
             Err(error) if has_standby && !self.ignore_storage => bail!(
-                "cannot check whether the standby was promoted: {error:#}. Try again, or delete all standbys and add --ignore-storage"),
+                "cannot check whether the standby was promoted: {error:#}. Try again, or delete all standbys and add --ignore-storage"
+            ),
             Err(error) if self.confirm.yes && !self.ignore_storage => bail!(
                 "cannot record the recovery in the backup storage, which would seal the lost nodes: {error:#}. Try again, or \
-                 add --ignore-storage"),
+                 add --ignore-storage"
+            ),
             Err(error) => {
                 eprintln!("warning: cannot record the recovery in the backup storage: {error:#}");
-                self.confirm.ask("If a standby was or will be promoted, or the lost nodes run again, both clusters accept writes.\n")
+                self.confirm.ask(
+                    "If a standby was or will be promoted, or the lost nodes run again, both clusters accept writes.\n",
+                )
             }
             Ok(()) => Ok(()),
         }

@@ -17,7 +17,7 @@ use serde_json::json;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use crate::nodes::{is_of_connection, Nodes};
+use crate::nodes::{Nodes, is_of_connection};
 
 /// Distance from the commit index to the log index at which replicas are compared. Doubled for the next attempt
 /// whenever a replica has already passed that index.
@@ -80,8 +80,10 @@ impl Scrub {
         }
         let advice = match (all_equal, any_differs) {
             (true, _) => "",
-            (false, true) => "Stop a node whose replica differs from the others, and keep its data directory: it may have the only copy of \
-                 some writes. See docs/repair.md#a-node-has-diverged.\n",
+            (false, true) => {
+                "Stop a node whose replica differs from the others, and keep its data directory: it may have the only copy of \
+                 some writes. See docs/repair.md#a-node-has-diverged.\n"
+            }
             (false, false) => "Not all replicas were read. Those that were do not differ.\n",
         };
         output.print(advice, &json!({ "equal": all_equal, "shards": results }))?;

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use everstep_backup::format_time;
 use everstep_base::version;
-use everstep_cluster::{failover, now, problems, splits, survival, NodeState};
+use everstep_cluster::{NodeState, failover, now, problems, splits, survival};
 use proto::everstep::admin::v1::{BackupStatus, ClusterStatusResponse, NodeStatus, ShardStatus};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use statemachine::time::SECOND;
 
 use crate::table::table;
@@ -109,9 +109,11 @@ fn shard_json(shard: &ShardStatus) -> Value {
 }
 
 pub(super) fn to_table(status: &ClusterStatusResponse) -> String {
-    let mut nodes = vec![["NODE", "STATE", "LEADS", "API", "PEER", "VERSION", "COMMIT", "FORMATS", "ROUND TRIPS (ms)"]
-        .map(String::from)
-        .to_vec()];
+    let mut nodes = vec![
+        ["NODE", "STATE", "LEADS", "API", "PEER", "VERSION", "COMMIT", "FORMATS", "ROUND TRIPS (ms)"]
+            .map(String::from)
+            .to_vec(),
+    ];
     for node in &status.nodes {
         let leads = status.shards.iter().filter(|shard| shard.leader == node.node_id).count();
         nodes.push(vec![

@@ -9,7 +9,7 @@ use everstep_cluster::survival::{self, describe, summary, survived};
 use proto::everstep::admin::v1::{ClusterStatusResponse, SetSurvivalRequest};
 use statemachine::state::{Loss, Survival};
 
-use super::change::{report, wait, Waiting};
+use super::change::{Waiting, report, wait};
 use crate::nodes::Nodes;
 
 #[derive(clap::Args)]

@@ -8,7 +8,7 @@ use proto::everstep::admin::v1::{TimeZonesRequest, TimeZonesResponse, UpdateTime
 use serde_json::json;
 
 use super::zoneinfo;
-use crate::nodes::{refusal, Nodes};
+use crate::nodes::{Nodes, refusal};
 use crate::table::table;
 
 #[derive(clap::Args)]

@@ -5,15 +5,15 @@ use std::io::Read;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::{anyhow, ensure, Context};
-use everstep_base::config::dynamic::{in_file, translate, Meaning};
+use anyhow::{Context, anyhow, ensure};
+use everstep_base::config::dynamic::{Meaning, in_file, translate};
 use everstep_base::config::live::{Key, Scope};
-use everstep_base::config::{file, Config};
+use everstep_base::config::{Config, file};
 use proto::everstep::admin::v1::SettingChange;
 use serde_json::json;
 
-use super::live::{lines, Changing};
-use super::temporal_file::{entries, text_of, Entry};
+use super::live::{Changing, lines};
+use super::temporal_file::{Entry, entries, text_of};
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
 

@@ -10,7 +10,7 @@ use serde_json::json;
 use tonic::Code;
 
 use crate::confirm::Confirm;
-use crate::nodes::{refusal, Nodes};
+use crate::nodes::{Nodes, refusal};
 use crate::table::table;
 
 /// How often a change is planned again because another has come first.

@@ -7,15 +7,15 @@ mod temporal_file;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use anyhow::{ensure, Context};
+use anyhow::{Context, ensure};
 use clap::Subcommand;
 use everstep_backup::Storages;
-use everstep_base::config::{document, Config};
+use everstep_base::config::{Config, document};
 use everstep_base::output::Output;
 use everstep_base::tls::Section;
 use everstep_objectstore::{Keys, Storage};
 use everstep_storage::identity;
-use rustix::fs::{access, Access};
+use rustix::fs::{Access, access};
 use serde_json::json;
 use statemachine::time::SECOND;
 

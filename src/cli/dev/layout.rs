@@ -4,7 +4,7 @@
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 
-use anyhow::{bail, ensure, Context};
+use anyhow::{Context, bail, ensure};
 use everstep_base::config::{Config, Listen, Peer};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;

@@ -13,9 +13,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{ensure, Context};
+use anyhow::{Context, ensure};
 use everstep_backup::{self as backup, RestoreOptions};
-use everstep_base::config::{address, at_home, duration, Config};
+use everstep_base::config::{Config, address, at_home, duration};
 use everstep_base::telemetry;
 use everstep_node as node;
 use everstep_storage::identity;
@@ -217,11 +217,7 @@ pub(super) async fn run_plan(mut plan: Plan) -> anyhow::Result<()> {
     if let Some((primary, first)) = plan.geography.standby_of.as_deref().zip(layout.configs.first()) {
         create_standby(primary, first).await.context("--standby-of")?;
     }
-    if plan.nodes == 1 {
-        single::run(layout, stop).await
-    } else {
-        supervisor::run(plan, layout, stop).await
-    }
+    if plan.nodes == 1 { single::run(layout, stop).await } else { supervisor::run(plan, layout, stop).await }
 }
 
 /// Fills the first node's data directory from the primary's backup, unless an earlier start has filled it.

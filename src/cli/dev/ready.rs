@@ -8,12 +8,12 @@ use everstep_base::version;
 use everstep_cluster::VOTERS_MIN;
 use proto::everstep::admin::v1::admin_client::AdminClient;
 use proto::everstep::admin::v1::{ClusterStatusRequest, ShardStatus};
+use proto::grpc::health::v1::HealthCheckRequest;
 use proto::grpc::health::v1::health_check_response::ServingStatus;
 use proto::grpc::health::v1::health_client::HealthClient;
-use proto::grpc::health::v1::HealthCheckRequest;
 use tonic::transport::{Channel, Endpoint};
 
-use super::layout::{reachable, Layout, State};
+use super::layout::{Layout, State, reachable};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(25);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);

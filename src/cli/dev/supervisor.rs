@@ -6,7 +6,7 @@ use std::process::{ExitStatus, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{bail, Context};
+use anyhow::{Context, bail};
 use everstep_base::config::LogFormat;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, ChildStderr, ChildStdin, Command};
@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use super::balancer;
 use super::fleet::{Fleet, PortKind};
 use super::layout::Layout;
-use super::{ready, Plan};
+use super::{Plan, ready};
 
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);

@@ -2,12 +2,12 @@
 
 use std::path::Path;
 
-use anyhow::{ensure, Context};
+use anyhow::{Context, ensure};
 use everstep_backup::format_time;
 use everstep_base::proto_json;
-use everstep_storage::{identity, truncated, LogEntry, LogId, StoppedNode};
+use everstep_storage::{LogEntry, LogId, StoppedNode, identity, truncated};
 use proto::Message;
-use statemachine::op::{op::Kind, Proposal};
+use statemachine::op::{Proposal, op::Kind};
 
 pub(super) fn print_log(node: &StoppedNode) -> anyhow::Result<()> {
     for shard in node.shards()? {

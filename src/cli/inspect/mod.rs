@@ -7,13 +7,13 @@ use std::path::PathBuf;
 
 use anyhow::Context;
 use everstep_base::output::Output;
-use everstep_storage::{recorded_cluster, StoppedNode};
-use proto::temporal::api::enums::v1::WorkflowExecutionStatus as Status;
+use everstep_storage::{StoppedNode, recorded_cluster};
 use proto::Message;
-use serde_json::{json, Value};
+use proto::temporal::api::enums::v1::WorkflowExecutionStatus as Status;
+use serde_json::{Value, json};
 use statemachine::tables::Table;
 use statemachine::text::pascal_case;
-use statemachine::{state, Kv};
+use statemachine::{Kv, state};
 
 /// The table groups whose sizes `inspect` reports. Tables not listed here count as `other`.
 const GROUPS: [(&str, &[Table]); 4] = [

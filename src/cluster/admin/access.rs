@@ -8,7 +8,7 @@ use everstep_base::periodic;
 use statemachine::op::op::Kind;
 use statemachine::op::{AssignSlots, Op, SealShard};
 use statemachine::standby::{self, End, Stage};
-use statemachine::{tables, Rule};
+use statemachine::{Rule, tables};
 
 use crate::Server;
 

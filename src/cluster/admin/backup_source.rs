@@ -11,13 +11,13 @@ use everstep_base::blocking;
 use everstep_base::listener::Client;
 use everstep_raft::Group;
 use everstep_storage::SnapshotReader;
-use futures::stream::BoxStream;
 use futures::StreamExt;
+use futures::stream::BoxStream;
 use proto::everstep::backup::v1::source_server::Source;
 use proto::everstep::backup::v1::{
-    copy_snapshot_request, snapshot_part, CopyLogRequest, CopySnapshotRequest, LogPart, SnapshotPart, SnapshotStart,
+    CopyLogRequest, CopySnapshotRequest, LogPart, SnapshotPart, SnapshotStart, copy_snapshot_request, snapshot_part,
 };
-use statemachine::op::{answer, op, Op, Tick};
+use statemachine::op::{Op, Tick, answer, op};
 use statemachine::tables;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -51,7 +51,7 @@ impl BackupSource {
         let fired = match ticked.answer.kind {
             Some(answer::Kind::Tick(tick)) => tick.fired > 0 || tick.more,
             Some(answer::Kind::Reject(reject)) if ticked.index == 0 => {
-                return Err(Status::failed_precondition(reject.message))
+                return Err(Status::failed_precondition(reject.message));
             }
             _ => true,
         };

@@ -4,7 +4,7 @@
 use everstep_raft::LogHoldOptions;
 use proto::everstep::admin::v1::{BackupStatus, NodeStatus};
 
-use crate::{Server, SYSTEM_SHARD};
+use crate::{SYSTEM_SHARD, Server};
 
 /// Returns false for the status of a node that knows of no attempt to continue the backup since its start.
 fn is_reported(status: &BackupStatus) -> bool {

@@ -1,17 +1,17 @@
 //! The RPCs that change the number of shards, and which nodes have their replicas.
 
 use proto::everstep::admin::v1 as admin;
+use statemachine::Rule;
+use statemachine::op::SetReplicas;
 use statemachine::op::change_shards::Step;
 use statemachine::op::op::Kind;
-use statemachine::op::SetReplicas;
 use statemachine::split::layout::SHARDS_MAX;
 use statemachine::state::Replicas;
-use statemachine::Rule;
 use tonic::Status;
 
 use super::service::AdminService;
 use crate::failover;
-use crate::membership::{room_for_all, splits, voters_suffice, Objection, Rows};
+use crate::membership::{Objection, Rows, room_for_all, splits, voters_suffice};
 
 impl AdminService {
     pub(super) async fn set_replicas(

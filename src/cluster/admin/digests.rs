@@ -8,13 +8,13 @@ use everstep_raft::{Group, ReadView};
 use everstep_storage::StoreError;
 use futures::future::try_join_all;
 use proto::everstep::admin::v1::ShardDigest;
-use statemachine::op::{op, Op, Tick};
+use statemachine::op::{Op, Tick, op};
 use statemachine::standby;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 
-use crate::health::damage;
 use crate::Server;
+use crate::health::damage;
 
 /// How long to wait for a replica to reach the log index at which its digest was requested.
 const REACHED_WITHIN: Duration = Duration::from_secs(30);

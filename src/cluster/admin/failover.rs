@@ -6,23 +6,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use everstep_base::boxed;
-use everstep_storage::identity::Note;
 use everstep_storage::StoreError;
+use everstep_storage::identity::Note;
 use futures::future::{join_all, try_join_all};
 use proto::everstep::admin::v1::{
     ClusterStatusResponse, FencingStatus, PromoteStandbyRequest, PromoteStandbyResponse, StandbyStatus,
 };
 use proto::everstep::read::v1::GetShard;
 use statemachine::access::RECOVERED;
-use statemachine::op::op::Kind;
 use statemachine::op::SealShard;
+use statemachine::op::op::Kind;
 use statemachine::standby::{Stage, Standby};
 use statemachine::tables::{self, ShardRow};
 use statemachine::{Fault, Kv, Rule};
 use tokio::time::Instant;
 use tonic::Status;
 
-use crate::{Consistency, FetchError, Server, Target, SYSTEM_SHARD};
+use crate::{Consistency, FetchError, SYSTEM_SHARD, Server, Target};
 
 /// How long a standby may take to apply what the storage has, before that is an error.
 const CATCH_UP_MAX: Duration = Duration::from_secs(15);
@@ -172,13 +172,10 @@ impl Server {
 
     pub fn fencing(&self) -> FencingStatus {
         let is_serving = self.backup_status().is_some() && !self.directory.is_unchecked();
-        let lease_left = self.directory.lease_left().map(|left| {
-            if self.directory.read_only().is_some() {
-                0
-            } else {
-                left.as_nanos() as u64
-            }
-        });
+        let lease_left = self
+            .directory
+            .lease_left()
+            .map(|left| if self.directory.read_only().is_some() { 0 } else { left.as_nanos() as u64 });
         FencingStatus {
             is_serving,
             lease_left,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use proto::everstep::admin::v1 as admin;
 use tonic::Status;
 
-use super::service::{refused, AdminService};
+use super::service::{AdminService, refused};
 
 const PARTITION_MAX: Duration = Duration::from_secs(60);
 const DELAY_MAX: Duration = Duration::from_secs(5);

@@ -8,11 +8,11 @@ use everstep_raft::Origin;
 use proto::everstep::admin::v1 as admin;
 use statemachine::op::op::Kind;
 use statemachine::op::{DrainNode, JoinNode, PreferLeader, RemoveNode, SetSurvival, SwitchFormat};
-use statemachine::{state, Rule};
-use tokio::time::{sleep, Instant};
+use statemachine::{Rule, state};
+use tokio::time::{Instant, sleep};
 use tonic::Status;
 
-use super::service::{refused, AdminService, REQUEST_TIMEOUT};
+use super::service::{AdminService, REQUEST_TIMEOUT, refused};
 use crate::health::only_copy;
 use crate::membership::{self, Objection, Past, Rows};
 
@@ -241,8 +241,9 @@ impl AdminService {
             let has_not_joined = rows.members.get(&node_id).is_none_or(|member| member.incarnation.is_empty());
             if status.awaits_nodes && rows.nodes.contains(&node_id) && has_not_joined {
                 return Err(Objection::Always(format!(
-"node {node_id} has not joined this restored cluster, and may still serve the original: start it with an \
-                     empty data directory, or restore again with other `peers`")));
+                    "node {node_id} has not joined this restored cluster, and may still serve the original: start it with an \
+                     empty data directory, or restore again with other `peers`"
+                )));
             }
             let node = status.nodes.iter().find(|node| node.node_id == node_id);
             if node.is_some_and(|node| node.entries_in_doubt > 0) {

@@ -3,17 +3,17 @@
 use std::io;
 
 use everstep_base::blocking;
+use proto::Message;
 use proto::everstep::admin::v1 as admin;
 use proto::everstep::key::v1 as key;
 use proto::everstep::nexus::v1 as nexus;
-use proto::Message;
 use statemachine::op::op::Kind;
-use statemachine::op::{answer, NamespaceAnswer};
-use statemachine::{tables, Rule};
+use statemachine::op::{NamespaceAnswer, answer};
+use statemachine::{Rule, tables};
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::service::{refused, AdminService, REQUEST_TIMEOUT};
+use super::service::{AdminService, REQUEST_TIMEOUT, refused};
 use crate::Target;
 
 /// Maximum size of an API key with its permissions.

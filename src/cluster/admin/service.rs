@@ -10,18 +10,18 @@ use everstep_reads::requests::GetShard;
 use everstep_storage::truncated::Verdict;
 use proto::everstep::admin::v1 as admin;
 use proto::everstep::time_zones::v1::Op as TimeZoneDatabase;
+use statemachine::Rule;
 use statemachine::op::op::Kind;
-use statemachine::op::{answer, Resync, SealShard};
+use statemachine::op::{Resync, SealShard, answer};
 use statemachine::quarantine::describe;
 use statemachine::split::layout;
 use statemachine::time_zones::database;
-use statemachine::Rule;
 use tokio::time::Instant;
 use tonic::{Code, Request, Response, Status};
 
 use super::{digests, time_zones};
 use crate::membership::Rows;
-use crate::{Consistency, Failover, Server, Target, SYSTEM_SHARD};
+use crate::{Consistency, Failover, SYSTEM_SHARD, Server, Target};
 
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 

@@ -13,11 +13,11 @@ use everstep_reads::requests::GetTimeZones;
 use proto::everstep::admin::v1::{ShardTimeZones, TimeZonesResponse};
 use proto::everstep::time_zones::v1::{Edition, Op as Database};
 use statemachine::op::op::Kind;
-use statemachine::op::{answer, Op};
+use statemachine::op::{Op, answer};
 use statemachine::time_zones::database::{self, rank};
-use statemachine::time_zones::{rows, BUILT_IN_VERSION};
+use statemachine::time_zones::{BUILT_IN_VERSION, rows};
 use statemachine::{Fault, Rule};
-use tokio::time::{sleep, Instant};
+use tokio::time::{Instant, sleep};
 use tonic::Status;
 
 use crate::{Consistency, Server, Target};

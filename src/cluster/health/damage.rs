@@ -1,14 +1,14 @@
 //! Takes a node out of service whose files are damaged, before the damage is copied to other replicas or into the backup.
 
 use std::path::Path;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use everstep_base::blocking;
 use everstep_raft::Group;
 use everstep_storage::identity::Note;
-use everstep_storage::{fatal, StoreError};
+use everstep_storage::{StoreError, fatal};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 

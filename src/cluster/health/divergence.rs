@@ -16,7 +16,7 @@ use proto::everstep::admin::v1::{GreetRequest, NodeStatus, ReplicaStatus};
 
 use super::problems::shard_name;
 use crate::membership::{greet_with, list};
-use crate::{Server, SYSTEM_SHARD};
+use crate::{SYSTEM_SHARD, Server};
 
 impl Server {
     /// Tells the nodes whose system shard differs that this one may have the only copy. If they have gone back to a time before it

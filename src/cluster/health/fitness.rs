@@ -12,12 +12,12 @@ use everstep_base::periodic;
 use everstep_base::quorum::has_quorum;
 use everstep_storage::DiskState;
 use proto::everstep::admin::v1::DiskSpeed;
-use tokio::time::{sleep, timeout, Instant};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::links;
 use super::liveness::{connected, is_silent, reaches, takes_entries, votes_in_time};
-use crate::{Server, SYSTEM_SHARD};
+use crate::{SYSTEM_SHARD, Server};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Least time between the pauses of a leader that no quorum answers, because they gain nothing if all nodes are slow.

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use proto::everstep::admin::v1::{ClusterStatusResponse, NodeStatus};
 use statemachine::tables;
-use tokio::time::{sleep, Instant};
+use tokio::time::{Instant, sleep};
 
 use super::liveness::takes_entries;
 use super::status::backup_of;
-use crate::{RouteError, Server, Target, SYSTEM_SHARD};
+use crate::{RouteError, SYSTEM_SHARD, Server, Target};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 

@@ -16,13 +16,13 @@ use proto::everstep::peer::v1::NodeStatusRequest;
 use rand::seq::SliceRandom;
 use statemachine::state;
 use tokio::sync::Notify;
-use tokio::time::{sleep, timeout, Instant};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::liveness::{has_good_link, has_link, responds};
 use super::round_trips::is_too_long;
-use crate::routing::relay::RELAYS_MAX;
 use crate::Server;
+use crate::routing::relay::RELAYS_MAX;
 
 /// Number of checks in a row after which a link counts as broken, or one with a relay as working again.
 const CHECKS_TO_CHANGE: u32 = 2;
@@ -125,13 +125,7 @@ pub(super) async fn check_all(server: &Server) -> Vec<NodeStatus> {
 async fn check(server: &Server, node: state::Node) -> NodeStatus {
     let (id, peers) = (node.node_id, &server.directory.peers);
     let is_relayed = !peers.routes.via(id).is_empty();
-    let anew = async {
-        if is_relayed || server.links.is_broken(id) {
-            try_path(server, id, &[]).await
-        } else {
-            None
-        }
-    };
+    let anew = async { if is_relayed || server.links.is_broken(id) { try_path(server, id, &[]).await } else { None } };
     let (status, anew) = tokio::join!(server.status_of(node.clone()), anew);
     let is_slow = |round_trip| is_too_long(round_trip, server.groups.config().heartbeat);
     let works_anew = anew.is_some_and(|round_trip| !(is_relayed && responds(&status) && is_slow(round_trip)));

@@ -9,7 +9,7 @@ use proto::everstep::admin::v1::{
 };
 
 use super::round_trips::is_too_long;
-use crate::{Server, SYSTEM_SHARD};
+use crate::{SYSTEM_SHARD, Server};
 
 const UNSENT_ENTRIES_MAX: u64 = 2_000;
 const UNAPPLIED_ENTRIES_MAX: u64 = 20_000;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use everstep_base::periodic;
 use proto::everstep::admin::v1::{ClusterStatusResponse, NodeStatus};
-use tokio::time::{sleep_until, Instant};
+use tokio::time::{Instant, sleep_until};
 
 use super::alarms::Alarm;
 use super::liveness::{is_silent, is_up};

@@ -4,14 +4,14 @@
 //! it is every other node's `suspect`, until that node has compared its logs with those of leaders that have a quorum. No clocks take part.
 
 use everstep_base::quorum::has_quorum;
-use everstep_raft::{answer_timeout, Group};
+use everstep_raft::{Group, answer_timeout};
 use proto::everstep::admin::v1::{ClusterStatusResponse, NodeStatus, ShardStatus};
 use statemachine::state::MemberState;
 use tokio::time::Instant;
 
 use super::divergence;
 use super::suspects::unknown_start;
-use crate::{member_state, Server};
+use crate::{Server, member_state};
 
 impl Server {
     /// Clears this node's suspect if the other nodes have what it has committed. They were `asked` for the `status` at that time.

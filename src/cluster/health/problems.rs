@@ -13,7 +13,7 @@ use statemachine::state::MemberState;
 use super::status::{backup_of, upgraded_nodes};
 use super::{divergence, liveness, only_copy, round_trips, survival};
 use crate::admin::backup_status::is_compared;
-use crate::{failover, lack_of_room, member_state, wait_for_successor, ReadOnly};
+use crate::{ReadOnly, failover, lack_of_room, member_state, wait_for_successor};
 
 /// Minimum number of voters with which a shard survives the loss of one voter.
 pub const VOTERS_MIN: usize = 3;

@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
-use everstep_storage::identity::Note;
 use everstep_storage::StoreError;
+use everstep_storage::identity::Note;
 use proto::everstep::admin::v1::{NodeStatus, Uptime};
 use statemachine::state::MemberState;
 

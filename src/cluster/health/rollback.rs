@@ -18,8 +18,8 @@ use everstep_raft::{Groups, Origin};
 use everstep_storage::identity::Note;
 use everstep_storage::{LogStore, StoreError};
 use parking_lot::Mutex;
-use proto::everstep::admin::v1::{Downtime, UncheckedStart, Uptime};
 use proto::Message;
+use proto::everstep::admin::v1::{Downtime, UncheckedStart, Uptime};
 use statemachine::state::MemberState;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -28,7 +28,7 @@ use super::replaced::may_have_forgotten;
 use super::suspects::{
     add_starts, has_just_joined, learn_from, note_seen, note_suspect, starts_after_unknown_runs, unknown_start,
 };
-use crate::{NodeMetadata, Server, SYSTEM_SHARD};
+use crate::{NodeMetadata, SYSTEM_SHARD, Server};
 
 const WRITE_INTERVAL: Duration = Duration::from_secs(4);
 const DOWNTIMES_MAX: usize = 32;

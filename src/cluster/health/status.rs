@@ -1,8 +1,8 @@
 //! Status of this node, and of the whole cluster as merged from all nodes.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,12 +11,12 @@ use everstep_raft::Group;
 use everstep_storage::DiskState;
 use futures::future::join_all;
 use proto::everstep::admin::v1 as admin;
-use statemachine::{state, tables, Format};
+use statemachine::{Format, state, tables};
 
 use super::links::status_request;
 use crate::membership::{self, Rows};
 use crate::quarantine::failed_entries::Undecided;
-use crate::{ReadOnly, Server, SYSTEM_SHARD};
+use crate::{ReadOnly, SYSTEM_SHARD, Server};
 
 /// How long to wait for a node's response, on top of its usual round-trip time, before the node counts as down.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);

@@ -9,16 +9,16 @@ use std::time::Duration;
 use everstep_base::config::address::is_loopback;
 use everstep_base::telemetry::throttle::Throttle;
 use everstep_raft::Origin;
-use everstep_storage::identity::Note;
 use everstep_storage::StoreError;
+use everstep_storage::identity::Note;
 use futures::future::join_all;
 use proto::everstep::admin::v1::{GreetRequest, GreetResponse};
 use tokio::time::sleep;
 
 use super::bootstrap::{Bootstrap, BootstrapError};
-use super::handshake::{greet_with, Answer};
+use super::handshake::{Answer, greet_with};
 use super::only_voter::StoredMembers;
-use crate::{Server, SYSTEM_SHARD};
+use crate::{SYSTEM_SHARD, Server};
 
 /// Longer than the interval at which members try a node that is down.
 pub(super) const LISTEN_FOR: Duration = Duration::from_secs(3);
@@ -65,11 +65,7 @@ pub(super) async fn look_for_members(
 
 /// Returns the addresses in the configuration's `join`.
 fn listed(plan: &Bootstrap) -> &[String] {
-    if plan.pods.is_empty() {
-        &plan.join
-    } else {
-        &plan.pods
-    }
+    if plan.pods.is_empty() { &plan.join } else { &plan.pods }
 }
 
 /// Returns the addresses whose answers a lone node waits for. For a pod, these are all pods. Elsewhere `join`

@@ -11,12 +11,12 @@ use std::time::Duration;
 
 use everstep_base::{boxed, periodic};
 use everstep_raft::Leadership;
-use tokio::time::{sleep_until, Instant};
+use tokio::time::{Instant, sleep_until};
 
 use super::Rows;
+use crate::Server;
 use crate::health::liveness::votes_in_time;
 use crate::routing::callers::MainCaller;
-use crate::Server;
 
 const BALANCE_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a shard stays where it is after its callbacks or Nexus requests have not ended in time.

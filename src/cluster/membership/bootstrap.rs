@@ -18,19 +18,19 @@ use bytes::Bytes;
 use everstep_base::boxed;
 use everstep_base::simulation::{self, Safeguard};
 use everstep_raft::{Group, OpenError, Origin};
-use everstep_storage::identity::Note;
 use everstep_storage::StoreError;
+use everstep_storage::identity::Note;
 use futures::future::try_join_all;
 use proto::temporal::api::workflowservice::v1::RegisterNamespaceRequest;
 use rand::Rng;
 use statemachine::split::layout;
-use statemachine::{op, state, tables, Format, Rule};
-use tokio::time::{sleep, timeout, timeout_at, Instant};
+use statemachine::{Format, Rule, op, state, tables};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::only_voter::StoredMembers;
-use super::{alone, founding, member_file, only_voter, origin, replicas, rival_recovery, Admission};
+use super::{Admission, alone, founding, member_file, only_voter, origin, replicas, rival_recovery};
 use crate::admin::{access, time_zones};
-use crate::{health, RouteError, Server, Target, SYSTEM_SHARD};
+use crate::{RouteError, SYSTEM_SHARD, Server, Target, health};
 
 /// How long a Raft group may be leaderless before any voter initializes it, instead of only its designated first voter.
 const INITIALIZE_AFTER: Duration = Duration::from_millis(1500);

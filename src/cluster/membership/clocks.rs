@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use everstep_base::{clock, periodic};
 use futures::stream::{FuturesUnordered, StreamExt};
-use tokio::time::{sleep, Instant};
+use tokio::time::{Instant, sleep};
 
 use super::handshake::{answer_timeout, ask};
 use crate::Server;

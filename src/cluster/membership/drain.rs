@@ -8,7 +8,7 @@ use everstep_base::boxed;
 use everstep_raft::Group;
 use futures::future::join_all;
 use tokio::sync::watch;
-use tokio::time::{timeout, Instant};
+use tokio::time::{Instant, timeout};
 
 use crate::Server;
 

@@ -15,8 +15,8 @@ use everstep_base::quorum::{has_quorum, is_majority};
 use everstep_raft::{ChangeError, FollowerStatus, Group, GroupStatus};
 use futures::future::join_all;
 use proto::everstep::admin::v1::DiskSpeed;
-use statemachine::op::{op, Op, SettleShard};
-use tokio::time::{sleep, timeout, timeout_at, Instant};
+use statemachine::op::{Op, SettleShard, op};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::Rows;
 use crate::{Server, Target};

@@ -7,7 +7,7 @@ use std::time::Duration;
 use everstep_base::periodic;
 use futures::future::join_all;
 
-use super::handshake::{greet_address, Answer};
+use super::handshake::{Answer, greet_address};
 use crate::Server;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -8,13 +8,13 @@ use std::time::Duration;
 use everstep_base::periodic;
 use proto::everstep::admin::v1::ClusterStatusResponse;
 use statemachine::op::op::Kind;
-use statemachine::op::{answer, Op, SwitchFormat};
+use statemachine::op::{Op, SwitchFormat, answer};
 use statemachine::system::sweep::is_imported;
-use statemachine::{tables, Format, Rule};
+use statemachine::{Format, Rule, tables};
 use tokio::time::Instant;
 use tonic::Status;
 
-use crate::{Server, Target, SYSTEM_SHARD};
+use crate::{SYSTEM_SHARD, Server, Target};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Time for which every node must have run the new version before the switch. `everstep cluster upgrade` does not wait.

@@ -16,11 +16,11 @@ use everstep_base::simulation::{self, Safeguard};
 use everstep_base::telemetry::throttle::Throttle;
 use everstep_storage::identity::Note;
 use proto::everstep::admin::v1::GreetResponse;
-use tokio::time::{sleep, Instant};
+use tokio::time::{Instant, sleep};
 
-use super::admission::{decide, list, other_directory, Admission};
+use super::admission::{Admission, decide, list, other_directory};
 use super::alone::{self, LISTEN_FOR};
-use super::bootstrap::{ask_to_join, Bootstrap, BootstrapError};
+use super::bootstrap::{Bootstrap, BootstrapError, ask_to_join};
 use super::handshake::greet_and;
 use crate::Server;
 

@@ -3,9 +3,9 @@
 use proto::everstep::admin::v1::ClusterStatusResponse;
 use statemachine::state::MemberState;
 
-use super::pacing::Disks;
-use super::plan::{plan, PlanInput};
 use super::Rows;
+use super::pacing::Disks;
+use super::plan::{PlanInput, plan};
 use crate::health::liveness::{is_up, up};
 use crate::member_state;
 

@@ -17,10 +17,10 @@ use statemachine::state::MemberState;
 use tokio::time::timeout;
 use tonic::transport::Endpoint;
 
-use super::admission::{self, decide, Admission, ThisNode};
+use super::admission::{self, Admission, ThisNode, decide};
 use super::superseded;
 use crate::tasks::Tasks;
-use crate::{member_state, Server, SYSTEM_SHARD};
+use crate::{SYSTEM_SHARD, Server, member_state};
 
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum number of greetings to a node that accepts the connection but does not respond. The node may only be busy.

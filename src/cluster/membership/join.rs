@@ -7,8 +7,8 @@ use proto::everstep::admin::v1::admin_client::AdminClient;
 use proto::everstep::admin::v1::{JoinNodeRequest, JoinNodeResponse};
 use statemachine::Format;
 use tokio::time::sleep;
-use tonic::transport::Endpoint;
 use tonic::Code;
+use tonic::transport::Endpoint;
 
 use crate::Server;
 

@@ -7,9 +7,9 @@ use proto::everstep::admin::v1::ClusterStatusResponse;
 use statemachine::state::MemberState;
 
 use super::splits::failing_backup;
-use super::{member_state, Rows};
+use super::{Rows, member_state};
 use crate::health::liveness::is_up;
-use crate::{failover, SYSTEM_SHARD};
+use crate::{SYSTEM_SHARD, failover};
 
 /// Node ids by shard.
 pub(super) type Holders = BTreeMap<u32, BTreeSet<u64>>;

@@ -7,8 +7,8 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use everstep_base::blocking;
@@ -20,7 +20,7 @@ use proto::everstep::admin::v1::Survey;
 use super::bootstrap::{Bootstrap, BootstrapError};
 use super::{list, origin};
 use crate::health::rollback;
-use crate::{Server, SYSTEM_SHARD};
+use crate::{SYSTEM_SHARD, Server};
 
 const WARNING_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 const NODE: &str = "Member file of node";
@@ -116,8 +116,7 @@ pub(super) fn check(server: &Server, plan: &Bootstrap) -> Result<(), BootstrapEr
     if !plan.join.is_empty() || (record.members.is_subset(&plan.voters) && !server.metadata.names_no_member) {
         return Ok(());
     }
-    let why =
-        "this node was a member of a cluster, but its data directory is empty: check data_dir, or start with another \
+    let why = "this node was a member of a cluster, but its data directory is empty: check data_dir, or start with another \
                node_id and `join`. To begin another cluster";
     Err(record.refusal(why, path))
 }

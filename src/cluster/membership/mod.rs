@@ -45,7 +45,7 @@ pub(crate) mod survey;
 
 use std::sync::Arc;
 
-pub(crate) use admission::{is_other_directory, list, other_directory, Admission};
+pub(crate) use admission::{Admission, is_other_directory, list, other_directory};
 pub(crate) use clocks::compare_clocks;
 pub(crate) use format::newest_of_all;
 pub(crate) use founding::Founders;
@@ -58,7 +58,7 @@ pub use log_holders::wait_for_backup;
 pub(crate) use only_voter::committed;
 pub(crate) use pacing::room_for_all;
 pub use pacing::{lack_of_room, wait_for_successor};
-pub(crate) use request_checks::{draining, goal_without, removal, survival, transfer, Objection};
+pub(crate) use request_checks::{Objection, draining, goal_without, removal, survival, transfer};
 pub(crate) use revived_parent::last_hashes;
 pub(crate) use rival_recovery::Past;
 pub(crate) use rows::Rows;

@@ -7,13 +7,13 @@ use std::collections::BTreeSet;
 
 use everstep_base::blocking;
 use everstep_raft::Origin;
-use everstep_storage::{record_cluster, recorded_cluster, StoreError};
+use everstep_storage::{StoreError, record_cluster, recorded_cluster};
 use sha2::{Digest, Sha256};
 use statemachine::{state, tables};
 
 use super::bootstrap::{Bootstrap, BootstrapError};
 use super::list;
-use crate::{Server, SYSTEM_SHARD};
+use crate::{SYSTEM_SHARD, Server};
 
 /// Returns the cluster's UUID. If the cluster record has none, as in clusters created by version 0.1.0, the UUID is
 /// derived from the token key, which is random and known only to members.

@@ -6,9 +6,9 @@ use proto::everstep::admin::v1::{ClusterStatusResponse, NodeStatus, ShardStatus}
 use statemachine::split::layout;
 use statemachine::state::{Loss, MemberState};
 
-use super::plan::{voter_count, PlanInput};
-use super::{member_state, Rows};
-use crate::{survival, SYSTEM_SHARD, VOTERS_MIN};
+use super::plan::{PlanInput, voter_count};
+use super::{Rows, member_state};
+use crate::{SYSTEM_SHARD, VOTERS_MIN, survival};
 
 /// How many snapshots a node sends or receives at a time.
 const MOVES_PER_NODE_MAX: usize = 2;

@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use statemachine::state::{Loss, Survival};
 
 use super::pacing::Disks;
-use crate::health::survival::Locations;
 use crate::SYSTEM_SHARD;
+use crate::health::survival::Locations;
 
 const VOTERS: usize = 3;
 /// Number of voters for the goals that need more, and of the system shard in a large cluster, because all other shards
@@ -248,7 +248,7 @@ fn improved(
 
 fn load(plan_input: &PlanInput, planned: &BTreeMap<u32, BTreeSet<u64>>) -> BTreeMap<u64, usize> {
     let mut load: BTreeMap<u64, usize> = plan_input.eligible.iter().map(|&node| (node, 0)).collect();
-    for (&shard, voters) in planned.iter().filter(|(&shard, _)| shard != SYSTEM_SHARD) {
+    for (&shard, voters) in planned.iter().filter(|&(&shard, _)| shard != SYSTEM_SHARD) {
         for node in voters {
             *load.entry(*node).or_default() += plan_input.weight(shard);
         }
@@ -274,7 +274,7 @@ fn even_out(plan_input: &PlanInput, planned: &mut BTreeMap<u32, BTreeSet<u64>>, 
                 .take_while(|&(.., difference)| is_worthwhile(difference, lightest))
         });
         let found = pairs.find_map(|(from, to, difference)| {
-            let movable = planned.iter().filter(|(&shard, voters)| {
+            let movable = planned.iter().filter(|&(&shard, voters)| {
                 let can_move =
                     voters.contains(&from) && !voters.contains(&to) && shard != SYSTEM_SHARD && !moved.contains(&shard);
                 can_move

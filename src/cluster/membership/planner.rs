@@ -9,15 +9,15 @@ use std::time::Duration;
 use everstep_base::periodic;
 use proto::everstep::admin::v1::ClusterStatusResponse;
 use statemachine::op::op::Kind;
-use statemachine::op::{answer, FinishNode, Op, PlaceShard};
+use statemachine::op::{FinishNode, Op, PlaceShard, answer};
 use statemachine::state::{Member, MemberState};
-use tokio::time::{sleep, timeout_at, Instant};
+use tokio::time::{Instant, sleep, timeout_at};
 
-use super::plan::{plan, PlanInput};
-use super::rows::{voters_of, Rows};
+use super::plan::{PlanInput, plan};
+use super::rows::{Rows, voters_of};
 use super::{log_holders, pacing, splits};
 use crate::health::{liveness, only_copy};
-use crate::{Server, Target, SYSTEM_SHARD};
+use crate::{SYSTEM_SHARD, Server, Target};
 
 /// Interval at which the planner checks whether this node has become the leader. Row changes also wake the planner.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

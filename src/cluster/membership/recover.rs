@@ -10,31 +10,30 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{ensure, Context};
+use anyhow::{Context, ensure};
 use bytes::Bytes;
 use everstep_base::blocking;
-use everstep_raft::{applied_hash, Command, Origin, Replica, StoppedNode, LOG_READ_BYTES};
-use everstep_storage::{identity, record_cluster, LogId, LogStore, ReplicaDirectory, StorageConfig, StoreError};
+use everstep_raft::{Command, LOG_READ_BYTES, Origin, Replica, StoppedNode, applied_hash};
+use everstep_storage::{LogId, LogStore, ReplicaDirectory, StorageConfig, StoreError, identity, record_cluster};
 use futures::future::join_all;
-use proto::everstep::admin::v1::{GreetResponse, Survey, SurveyedReplica};
 use proto::Message;
+use proto::everstep::admin::v1::{GreetResponse, Survey, SurveyedReplica};
 use statemachine::standby::Stage;
 use statemachine::state::MemberState;
-use statemachine::{op, tables, Format};
+use statemachine::{Format, op, tables};
 use tokio::time::sleep;
 
 use super::bootstrap::BootstrapError;
 use super::lifecycle::Neighbours;
 use super::survey::RecoveryPlan;
-use super::{admission, alone, handshake, member_file, origin, rival_recovery, superseded, Past};
+use super::{Past, admission, alone, handshake, member_file, origin, rival_recovery, superseded};
 use crate::health::{removed, rollback};
-use crate::{Server, SYSTEM_SHARD};
+use crate::{SYSTEM_SHARD, Server};
 
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 const ROUNDS_PER_WARNING: u64 = 20;
 const NO_CLUSTER: &str = "the node's data does not contain the cluster: it had not finished joining";
-const HALF_RECOVERED: &str =
-    "the node has begun a recovery: start all survivors with that plan, or put back the copies of \
+const HALF_RECOVERED: &str = "the node has begun a recovery: start all survivors with that plan, or put back the copies of \
                               all their data directories";
 
 /// A stopped node whose cluster can be recovered.
@@ -172,7 +171,9 @@ impl Recovery {
                  command on every node"
             ));
         } else if surveys.iter().all(|survey| survey.node_id == node) {
-            return refuse(format!("there is only the survey of node {node}: add the others, or leave out --with to recover this node alone"));
+            return refuse(format!(
+                "there is only the survey of node {node}: add the others, or leave out --with to recover this node alone"
+            ));
         }
         RecoveryPlan::new(surveys).map_err(BootstrapError::Refused)
     }

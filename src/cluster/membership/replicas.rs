@@ -7,21 +7,21 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{ensure, Context};
+use anyhow::{Context, ensure};
 use everstep_base::{blocking, periodic};
 use everstep_raft::applied_hash::id;
-use everstep_raft::{first_membership, Group, OpenError};
-use everstep_storage::{StoreError, FIRST_ENTRY};
+use everstep_raft::{Group, OpenError, first_membership};
+use everstep_storage::{FIRST_ENTRY, StoreError};
 use futures::future::try_join_all;
 use parking_lot::Mutex;
 use proto::everstep::admin::v1::admin_client::AdminClient;
 use proto::everstep::admin::v1::{AppliedHash, GreetRequest, ShardStatus};
 use statemachine::split::layout;
-use tokio::time::{sleep, timeout, timeout_at, Instant};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::revived_parent::{last_hashes, stop_if_revived};
-use super::{origin, Rows};
-use crate::{Server, Target, Traffic, SYSTEM_SHARD};
+use super::{Rows, origin};
+use crate::{SYSTEM_SHARD, Server, Target, Traffic};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(5);

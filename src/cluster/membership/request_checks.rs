@@ -7,9 +7,9 @@ use everstep_base::quorum::has_quorum;
 use proto::everstep::admin::v1::{ClusterStatusResponse, NodeStatus};
 use statemachine::state::{MemberState, Survival};
 
-use super::pacing::Disks;
-use super::plan::{plan, PlanInput};
 use super::Rows;
+use super::pacing::Disks;
+use super::plan::{PlanInput, plan};
 use crate::health::liveness::{connected, full, reaches, takes_entries, up};
 use crate::health::problems::shard_name as name;
 

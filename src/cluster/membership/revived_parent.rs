@@ -6,14 +6,14 @@
 use anyhow::Context;
 use bytes::Bytes;
 use everstep_base::simulation::{self, Safeguard};
-use everstep_raft::applied_hash::{self, id};
 use everstep_raft::Group;
+use everstep_raft::applied_hash::{self, id};
 use everstep_storage::{ReadView, StoppedNode};
 use proto::everstep::admin::v1::AppliedHash;
 use statemachine::state::Split;
 use statemachine::{split, tables};
 
-use crate::{Server, SYSTEM_SHARD};
+use crate::{SYSTEM_SHARD, Server};
 
 /// Returns the last hashes of a split shard. A recovery can finish a split without them.
 pub(crate) fn last_hashes(server: &Server, parent: u32) -> anyhow::Result<Vec<AppliedHash>> {

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use everstep_base::{blocking, periodic};
 use everstep_raft::Origin;
-use everstep_storage::identity::{self, Note};
 use everstep_storage::StoreError;
+use everstep_storage::identity::{self, Note};
 use futures::future::join_all;
 use proto::everstep::admin::v1::{GreetResponse, JoinNodeResponse};
 use statemachine::state::MemberState;
@@ -20,7 +20,7 @@ use tonic::codegen::http::uri::Authority;
 use super::bootstrap::BootstrapError;
 use super::survey::RecoveryPlan;
 use super::{alone, handshake, recover};
-use crate::{member_state, Server, SYSTEM_SHARD};
+use crate::{SYSTEM_SHARD, Server, member_state};
 
 const UUIDS_MAX: usize = 16;
 const ADDRESSES_MAX: usize = 128;

@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use statemachine::split::layout;
 use statemachine::state::{Member, MemberState, Placement, SlotRange, Split, Survival};
 use statemachine::system::placement::has_replicas_on_voters;
-use statemachine::{tables, Fault, Kv};
+use statemachine::{Fault, Kv, tables};
 
 use super::plan::PlanInput;
-use crate::survival::Locations;
 use crate::SYSTEM_SHARD;
+use crate::survival::Locations;
 
 /// Rows of the system shard about members and placements.
 #[derive(Debug, Clone, Default)]

@@ -10,20 +10,20 @@ use std::time::Duration;
 use anyhow::ensure;
 use everstep_base::periodic;
 use everstep_raft::Group;
-use proto::everstep::admin::v1::{AppliedHashes, ClusterStatusResponse, NodeStatus};
 use proto::Message;
+use proto::everstep::admin::v1::{AppliedHashes, ClusterStatusResponse, NodeStatus};
+use statemachine::op::ChangeShards;
 use statemachine::op::change_shards::Step;
 use statemachine::op::op::Kind;
-use statemachine::op::ChangeShards;
 use statemachine::split::{self, layout};
 use statemachine::state::{Loss, SlotRange, Split};
 use statemachine::tables;
-use tokio::time::{sleep, timeout_at, Instant};
+use tokio::time::{Instant, sleep, timeout_at};
 
-use super::{pacing, Rows};
+use super::{Rows, pacing};
 use crate::admin::backup_status::is_compared;
 use crate::health::status::backup_of;
-use crate::{failover, survival, NodeState, ReadOnly, Server, SYSTEM_SHARD};
+use crate::{NodeState, ReadOnly, SYSTEM_SHARD, Server, failover, survival};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_millis(100);

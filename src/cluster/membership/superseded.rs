@@ -7,7 +7,7 @@ use std::time::Duration;
 use everstep_base::quorum::is_majority;
 use everstep_base::{blocking, periodic};
 use everstep_raft::Origin;
-use everstep_storage::{identity, StoreError};
+use everstep_storage::{StoreError, identity};
 
 use super::bootstrap::{Bootstrap, BootstrapError};
 use super::{admission, alone, handshake};

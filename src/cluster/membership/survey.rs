@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use everstep_raft::applied_hash;
 use everstep_storage::LogId;
-use proto::everstep::admin::v1::{Survey, SurveyedReplica};
 use proto::Message;
+use proto::everstep::admin::v1::{Survey, SurveyedReplica};
 use sha2::{Digest, Sha256};
 use statemachine::split::layout;
 use statemachine::state::Split;

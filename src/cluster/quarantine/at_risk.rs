@@ -8,11 +8,11 @@ use everstep_base::blocking;
 use everstep_base::quorum::is_majority;
 use everstep_raft::Group;
 use futures::future::join_all;
-use statemachine::op::op::Kind;
 use statemachine::op::Proposal;
-use statemachine::quarantine::{self, describe, Subject};
+use statemachine::op::op::Kind;
+use statemachine::quarantine::{self, Subject, describe};
 use statemachine::{deadline, time};
-use tokio::time::{sleep, Instant};
+use tokio::time::{Instant, sleep};
 
 use crate::Server;
 

@@ -19,17 +19,17 @@ use everstep_raft::{FailedEntry, Group, Stage};
 use futures::future::join_all;
 use parking_lot::{Mutex, MutexGuard};
 use proto::everstep::admin::v1::NodeStatus;
-use proto::everstep::peer::v1::entry_state::{Empty, Failed, Nodes, State};
 use proto::everstep::peer::v1::ExamineEntryRequest;
+use proto::everstep::peer::v1::entry_state::{Empty, Failed, Nodes, State};
 use statemachine::quarantine::Refusal;
-use statemachine::{tables, Rule};
+use statemachine::{Rule, tables};
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout, Instant};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
 
 use super::verdict::{Answers, Needs, Verdict};
 use crate::health::problems::shard_name;
-use crate::{membership, Server};
+use crate::{Server, membership};
 
 /// The delay between two rounds of `ExamineEntry` RPCs doubles from this minimum up to `ASK_INTERVAL_MAX`.
 const ASK_INTERVAL_MIN: Duration = Duration::from_millis(5);
@@ -201,7 +201,7 @@ impl Server {
             }
             (_, Stage::RefusalFailed) => return Err("it was refused, but its refusal cannot be applied either".into()),
             (Verdict::Applied(node), Stage::Promised) if by_operator => {
-                return Err(format!("node {node} has applied it"))
+                return Err(format!("node {node} has applied it"));
             }
             (Verdict::Applied(_), Stage::Promised) => entries.retry(index).await,
             (Verdict::Refused(_, refusal) | Verdict::Refuse(refusal), _) => entries.refuse(&refusal).await,

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use everstep_reads::requests::{GetQuarantines, ListQuarantines, Quarantines};
-use proto::everstep::admin::v1::{ListQuarantinedRequest, ListQuarantinedResponse, NodeStatus, Quarantined};
 use proto::Message;
+use proto::everstep::admin::v1::{ListQuarantinedRequest, ListQuarantinedResponse, NodeStatus, Quarantined};
 use statemachine::quarantine::{Quarantine, Subject, SubjectKind};
-use statemachine::{tables, Fault};
+use statemachine::{Fault, tables};
 use tokio::time::Instant;
 use tonic::Status;
 
-use crate::{Consistency, Directory, RouteError, Server, Target, SYSTEM_SHARD};
+use crate::{Consistency, Directory, RouteError, SYSTEM_SHARD, Server, Target};
 
 const PAGE_SIZE: usize = 500;
 const KINDS: [SubjectKind; 5] =

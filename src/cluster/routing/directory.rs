@@ -12,12 +12,12 @@ use everstep_base::config::LiveConfig;
 use everstep_raft::{Group, Leadership, OutboundRequests, ReadView, Reader};
 use parking_lot::RwLock;
 use statemachine::tables::Access;
-use statemachine::{slot_of, state, tables, Format, Kv, Rule};
+use statemachine::{Format, Kv, Rule, slot_of, state, tables};
 use tokio::sync::watch;
 
 use super::leader_hints::LeaderHints;
 use crate::membership::Rows;
-use crate::{Peer, Peers, ReadOnly, RowVersions, SlotMap, Target, Traffic, Watchers, SYSTEM_SHARD};
+use crate::{Peer, Peers, ReadOnly, RowVersions, SYSTEM_SHARD, SlotMap, Target, Traffic, Watchers};
 
 /// Maximum wait for one shard's time to catch up with another's. Nodes keep their clocks closer together than this
 /// (docs/internals/adr/0007-clocks.md).
@@ -161,11 +161,7 @@ impl Directory {
     /// Returns the time of the last loss of log entries after which sweeps are repeated, or 0.
     pub fn lost_at(&self) -> i64 {
         let map = self.map();
-        if map.format().has(Rule::SweepsRepeated) {
-            map.lost_at
-        } else {
-            0
-        }
+        if map.format().has(Rule::SweepsRepeated) { map.lost_at } else { 0 }
     }
 
     /// Waits until this node knows of a later loss.
@@ -196,7 +192,9 @@ impl Directory {
             return Ok(());
         }
         let format = rule.since().number();
-        Err(format!("{feature} are available once the cluster has switched to data format {format}: see `everstep cluster upgrade`"))
+        Err(format!(
+            "{feature} are available once the cluster has switched to data format {format}: see `everstep cluster upgrade`"
+        ))
     }
 
     /// Returns the data shards; none until the cluster is bootstrapped.

@@ -13,7 +13,7 @@ use proto::everstep::peer::v1::AnnounceLeaderRequest;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::{Server, SYSTEM_SHARD};
+use crate::{SYSTEM_SHARD, Server};
 
 #[derive(Default)]
 pub(crate) struct LeaderHints(Mutex<BTreeMap<u32, watch::Sender<Leadership>>>);

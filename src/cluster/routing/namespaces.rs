@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use everstep_base::boxed;
-use statemachine::{migration, state, tables, Fault, Kv};
+use statemachine::{Fault, Kv, migration, state, tables};
 use tokio::sync::watch;
-use tokio::time::{timeout_at, Instant};
+use tokio::time::{Instant, timeout_at};
 
-use crate::{Directory, RouteError, Router, Target, SYSTEM_SHARD};
+use crate::{Directory, RouteError, Router, SYSTEM_SHARD, Target};
 
 /// Maximum time a lookup waits: for a starting node, and for a read barrier if the namespace is not found locally.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);

@@ -41,7 +41,7 @@ impl NodeAddresses {
 
     /// Drops stored and reported addresses of nodes that are not members any more.
     pub(crate) fn retain(&mut self, is_member: impl Fn(u64) -> bool) {
-        for (_, known) in self.0.iter_mut().filter(|(&node, _)| !is_member(node)) {
+        for (_, known) in self.0.iter_mut().filter(|(node, _)| !is_member(**node)) {
             (known.stored, known.reported) = (None, None);
         }
     }

@@ -12,8 +12,8 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 use proto::everstep::peer::v1::cluster_client::ClusterClient;
 use statemachine::state;
 use tonic::metadata::errors::InvalidMetadataValue;
-use tonic::service::interceptor::InterceptedService;
 use tonic::service::Interceptor;
+use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 

@@ -16,9 +16,9 @@ use std::sync::{Arc, Weak};
 
 use futures::StreamExt;
 use parking_lot::Mutex;
+use proto::Message;
 use proto::everstep::peer::v1 as peer;
 use proto::everstep::peer::v1::cluster_client::ClusterClient;
-use proto::Message;
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Streaming};

@@ -1,13 +1,13 @@
 //! Server side of the `Proposals` stream (client side: `proposal_client`). Commits each proposal independently and
 //! responds as soon as it is committed.
 
-use std::future::{ready, Future};
+use std::future::{Future, ready};
 use std::pin::pin;
 use std::sync::Arc;
 
-use futures::{stream, Stream, StreamExt};
+use futures::{Stream, StreamExt, stream};
 use proto::everstep::peer::v1 as peer;
-use tokio::sync::{mpsc, oneshot, Semaphore};
+use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 

@@ -4,20 +4,20 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::stream::BoxStream;
 use futures::StreamExt;
+use futures::stream::BoxStream;
 use proto::everstep::admin::v1 as admin;
 use proto::everstep::peer::v1 as peer;
 use proto::everstep::peer::v1::cluster_server::{Cluster, ClusterServer};
 use statemachine::state;
-use tokio::io::{copy, AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, copy};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{mpsc, watch, Mutex};
+use tokio::sync::{Mutex, mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::proposal_client::{Failure, ProposalClient, IN_FLIGHT_MAX};
+use super::proposal_client::{Failure, IN_FLIGHT_MAX, ProposalClient};
 use super::proposal_server;
 use super::sessions::Session;
 use crate::Peers;

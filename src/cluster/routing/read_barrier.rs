@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{sleep, timeout_at, Instant};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::tasks::Tasks;
 use crate::{RouteError, Router, SYSTEM_SHARD};
@@ -49,7 +49,7 @@ impl Barriers {
                     if error == RouteError::Split
                         || (shard != SYSTEM_SHARD && router.directory.replica(shard).is_none()) =>
                 {
-                    return Err(error)
+                    return Err(error);
                 }
                 Ok(Some(Err(_))) if Instant::now() + RETRY_DELAY < deadline => sleep(RETRY_DELAY).await,
                 Ok(Some(Err(error))) => return Err(error),

@@ -16,7 +16,7 @@ use std::time::Duration;
 use everstep_base::quorum::is_majority;
 use statemachine::op::op::Kind;
 use statemachine::tables::Access;
-use statemachine::{access, op, op_metadata, state, Reject};
+use statemachine::{Reject, access, op, op_metadata, state};
 use tokio::time::Instant;
 
 use crate::membership::Rows;
@@ -53,9 +53,13 @@ impl ReadOnly {
                 "the cluster was restored, and answers only reads until a majority of its `peers` has joined and every shard has \
                  a second voter: start the missing nodes, with empty data directories unless they took part in a recovery"
             }
-            Self::Unchecked => "the cluster waits for its backup storage to say whether another has taken its place, or for a quorum to seal itself",
+            Self::Unchecked => {
+                "the cluster waits for its backup storage to say whether another has taken its place, or for a quorum to seal itself"
+            }
             Self::Standby => "the cluster is a standby, and answers only reads until it is promoted",
-            Self::Sealed => "the cluster is sealed for a switch to its standby or after a recovery, and answers only reads",
+            Self::Sealed => {
+                "the cluster is sealed for a switch to its standby or after a recovery, and answers only reads"
+            }
         }
     }
 

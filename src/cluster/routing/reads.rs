@@ -9,19 +9,19 @@ use everstep_base::telemetry::traces;
 use everstep_raft::{Group, ReadView};
 use everstep_reads::requests::{self, Cost, GetShard, InTime, Named, Read, Search};
 use everstep_reads::{Decided, Stop};
-use futures::{stream, StreamExt};
+use futures::{StreamExt, stream};
 use opentelemetry::KeyValue;
+use proto::Message;
 use proto::everstep::peer::v1 as peer;
 use proto::everstep::peer::v1::read_response::Outcome;
-use proto::Message;
 use statemachine::split::layout;
 use statemachine::tables::RunKey;
-use statemachine::{tables, Kv, Reject};
-use tokio::time::{timeout_at, Instant};
+use statemachine::{Kv, Reject, tables};
+use tokio::time::{Instant, timeout_at};
 use tonic::{Code, Status};
 
 use super::router::Attempt;
-use crate::{Directory, RouteError, Router, Target, Traffic, SYSTEM_SHARD};
+use crate::{Directory, RouteError, Router, SYSTEM_SHARD, Target, Traffic};
 
 /// How many shards one search reads at a time.
 const SHARDS_TOGETHER: usize = 16;

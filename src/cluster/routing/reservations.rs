@@ -12,9 +12,9 @@ use std::time::Duration;
 use everstep_raft::{Applied, Group, ProposeError};
 use parking_lot::Mutex;
 use proto::everstep::peer::v1::TaskHints;
-use statemachine::{op, Format, Rule};
+use statemachine::{Format, Rule, op};
 use tokio::runtime::Handle;
-use tokio::time::{sleep, timeout, Instant};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::leader::EncodedOp;
 use super::router::Attempt;
@@ -32,7 +32,7 @@ const PAUSE: Duration = Duration::from_secs(2);
 pub trait Reservations: Send + Sync + 'static {
     /// Reserves pollers for the tasks that those in `taken`, which are another node's, do not cover.
     fn reserve(&self, shard: u32, hints: &TaskHints, format: Format, taken: &[op::Reservation])
-        -> Vec<op::Reservation>;
+    -> Vec<op::Reservation>;
 
     /// Gives a poller its activity task, unless it has got that already.
     fn fulfil(&self, shard: u32, answer: op::ReservationAnswer);

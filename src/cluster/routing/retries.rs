@@ -5,7 +5,7 @@ use std::time::Duration;
 use everstep_raft::Leadership;
 use rand::RngExt;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout_at, Instant};
+use tokio::time::{Instant, sleep, timeout_at};
 
 /// Maximum delay between two attempts. The delay grows exponentially from `RETRY_DELAY_MIN`, with jitter.
 const RETRY_DELAY_MAX: Duration = Duration::from_millis(100);

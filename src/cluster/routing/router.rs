@@ -21,19 +21,19 @@ use opentelemetry::KeyValue;
 use parking_lot::Mutex;
 use proto::everstep::peer::v1 as peer;
 use proto::temporal::api::query::v1::WorkflowQuery;
-use statemachine::{budget, op, Rule};
-use tokio::time::{timeout_at, Instant};
+use statemachine::{Rule, budget, op};
+use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 
 use super::leader::{EncodedOp, Proposer};
 use super::proposal_client::{Failure, ProposalClient};
 use super::read_barrier::Barriers;
 use super::reservations::PollForwarder;
-use super::retries::{another_leader, Retries};
+use super::retries::{Retries, another_leader};
 use super::searches::Searches;
 use crate::tasks::Tasks;
 use crate::{
-    Buffered, Committed, Directory, LeaderHooks, QueryResults, ReadOnly, Reservations, RouteError, Target, SYSTEM_SHARD,
+    Buffered, Committed, Directory, LeaderHooks, QueryResults, ReadOnly, Reservations, RouteError, SYSTEM_SHARD, Target,
 };
 
 /// Longest wait for a new slot map, before a shard that has refused a slot is tried again.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use everstep_base::simulation::{self, Safeguard};
 use parking_lot::Mutex;
-use statemachine::{migration, reject::code, tables, Reject};
+use statemachine::{Reject, migration, reject::code, tables};
 
 use crate::{Committed, Directory, SYSTEM_SHARD};
 

@@ -7,11 +7,11 @@ use std::thread::available_parallelism;
 use std::time::Duration;
 
 use everstep_base::blocking;
-use statemachine::reject::code;
 use statemachine::Reject;
+use statemachine::reject::code;
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{timeout_at, Instant};
+use tokio::time::{Instant, timeout_at};
 
 /// Maximum number of concurrent searches. Further ones wait.
 const SEARCHES_MAX: usize = 64;

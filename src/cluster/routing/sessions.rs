@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
-use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 use tonic::Status;
+use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 
 const SESSION: &str = "everstep-session";
 

@@ -1,6 +1,6 @@
 //! The slot map: which shard owns each slot. A workflow's slot is a hash of its namespace id and workflow id.
 
-use statemachine::{state, SLOTS};
+use statemachine::{SLOTS, state};
 
 /// Shard of each slot, read from the slot ranges in the system shard.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use proto::temporal::api::query::v1::{WorkflowQuery, WorkflowQueryResult};
-use statemachine::{op, Reject};
+use statemachine::{Reject, op};
 
 /// The shard that stores the namespaces, the nodes and the slot map.
 pub const SYSTEM_SHARD: u32 = 0;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use everstep_raft::Reader;
-use futures::stream::{self, BoxStream};
 use futures::StreamExt;
+use futures::stream::{self, BoxStream};
 use parking_lot::Mutex;
 use proto::everstep::peer::v1::WatchRunRequest;
 use tokio::sync::watch;

@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 use chrono::{DateTime, SecondsFormat, Utc};
 use everstep_base::nexus::client::{self, HttpRequest};
 use everstep_base::nexus::{self, content, failure, headers, links};
-use proto::everstep::nexus::v1::{outcome::Kind, Outcome, Success};
+use proto::everstep::nexus::v1::{Outcome, Success, outcome::Kind};
 use proto::everstep::standalone::v1::Execution;
 use proto::temporal::api::activity::v1::activity_execution_outcome::Value as ActivityValue;
 use proto::temporal::api::common::v1::callback::Variant;
 use proto::temporal::api::common::v1::link::workflow_event::{EventReference, Reference, RequestIdReference};
-use proto::temporal::api::common::v1::{link, Link, Payloads};
+use proto::temporal::api::common::v1::{Link, Payloads, link};
 use proto::temporal::api::enums::v1::{ActivityExecutionStatus, EventType};
 use proto::temporal::api::failure::v1::failure::FailureInfo;
 use proto::temporal::api::failure::v1::{CanceledFailureInfo, Failure, TerminatedFailureInfo, TimeoutFailureInfo};
@@ -20,7 +20,7 @@ use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::update::v1::outcome::Value as UpdateValue;
 use statemachine::tables::{self, CallbackKey, RunKey};
 use statemachine::time::nanos_of_timestamp;
-use statemachine::{state, update, Fault, Kv};
+use statemachine::{Fault, Kv, state, update};
 
 /// A callback that is due, and the outcome that it reports.
 #[derive(Default)]

@@ -12,14 +12,14 @@ use everstep_base::nexus::failure::{call_error, handler_error, handler_error_typ
 use everstep_base::nexus::{client, headers};
 use everstep_cluster::{Router, SYSTEM_SHARD};
 use http_body_util::Full;
-use proto::everstep::nexus::v1::{outcome, Complete};
+use proto::everstep::nexus::v1::{Complete, outcome};
 use proto::temporal::api::failure::v1::Failure;
+use statemachine::Fault;
 use statemachine::callback::OWN_SCHEME;
 use statemachine::nexus::operation::is_retryable;
-use statemachine::op::{op, SettleCallback};
+use statemachine::op::{SettleCallback, op};
 use statemachine::tables::{self, CallbackKey, Table};
 use statemachine::text::truncate;
-use statemachine::Fault;
 use tokio::time::Instant;
 
 use self::completion::Completion;

@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use everstep_base::blocking;
-use everstep_cluster::{Router, Target, SYSTEM_SHARD};
+use everstep_cluster::{Router, SYSTEM_SHARD, Target};
 use proto::everstep::deployment::v1::op::Kind;
 use proto::everstep::deployment::v1::{CopyRouting, Routing};
-use statemachine::{tables, Fault, Kv};
+use statemachine::{Fault, Kv, tables};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::{propose, repeat, Interrupted, CALL_TIMEOUT};
+use super::{CALL_TIMEOUT, Interrupted, propose, repeat};
 
 /// Interval between comparisons, in case an Effect was lost.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);

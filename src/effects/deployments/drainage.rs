@@ -5,17 +5,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use everstep_base::config::Deployments;
-use everstep_cluster::{now, Consistency, FetchError, Router, SYSTEM_SHARD};
+use everstep_cluster::{Consistency, FetchError, Router, SYSTEM_SHARD, now};
 use everstep_reads::requests::CountShardsWithPinned;
 use proto::everstep::deployment::v1::op::Kind;
 use proto::everstep::deployment::v1::{Deployment, Purge, SetDrainage, Version as VersionRow};
 use proto::temporal::api::enums::v1::WorkerDeploymentVersionStatus as Status;
-use statemachine::deployment::{version, Version};
+use statemachine::deployment::{Version, version};
 use statemachine::tables;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::{propose, repeat, Interrupted, CALL_TIMEOUT};
+use super::{CALL_TIMEOUT, Interrupted, propose, repeat};
 
 /// Runs while this node leads the system shard.
 pub async fn check_drainage(router: Arc<Router>, settings: Deployments, changed: Arc<Notify>) {

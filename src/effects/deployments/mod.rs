@@ -20,10 +20,10 @@ pub use drainage::has_pinned_workflows;
 use everstep_cluster::{RouteError, Router, Target};
 use proto::everstep::deployment::v1 as deployment;
 pub(super) use reroute::reroute_tasks;
-use statemachine::op::{op, Op};
+use statemachine::op::{Op, op};
 use tokio::time::Instant;
 
-use crate::passes::{repeat, Interrupted, CALL_TIMEOUT};
+use crate::passes::{CALL_TIMEOUT, Interrupted, repeat};
 
 async fn propose(
     router: &Arc<Router>,

@@ -6,14 +6,14 @@ use std::time::Duration;
 use everstep_base::blocking;
 use everstep_cluster::Router;
 use futures::stream::{self, TryStreamExt};
-use proto::everstep::deployment::v1::op::Kind;
 use proto::everstep::deployment::v1::Reroute;
+use proto::everstep::deployment::v1::op::Kind;
 use statemachine::deployment::{reroute, route};
 use statemachine::tables::{self, ReadyKey};
 use statemachine::{Fault, Kv};
 use tokio::sync::Notify;
 
-use super::{propose, repeat, Interrupted, CALL_TIMEOUT};
+use super::{CALL_TIMEOUT, Interrupted, propose, repeat};
 
 /// Number of ready rows read at a time.
 const PAGE_ROWS: usize = 256;

@@ -1,7 +1,7 @@
 //! Completes asynchronous operations, for callbacks from this cluster and for those that arrive over HTTP.
 
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use everstep_base::nexus::failure::handler_error;
 use everstep_base::token::{TokenKind, Tokens};
 use everstep_cluster::{Router, Target};
@@ -9,9 +9,9 @@ use proto::everstep::nexus::v1::op::Kind;
 use proto::everstep::nexus::v1::{CallbackToken, Complete, Op as NexusOp};
 use proto::temporal::api::failure::v1::Failure;
 use statemachine::nexus::operation::TOKEN_BYTES_MAX;
-use statemachine::op::{answer, op, Op};
+use statemachine::op::{Op, answer, op};
 use statemachine::reject::code;
-use statemachine::{budget, Rule};
+use statemachine::{Rule, budget};
 use tokio::time::Instant;
 
 fn tokens(router: &Router) -> Result<Tokens, Failure> {

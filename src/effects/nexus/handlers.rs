@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use everstep_base::nexus::failure::handler_error;
-use everstep_cluster::{self as cluster, Router, Target, SYSTEM_SHARD};
+use everstep_cluster::{self as cluster, Router, SYSTEM_SHARD, Target};
 use everstep_matching::{Matching, QueryError};
 use proto::everstep::nexus::v1::{Endpoint, Reply};
 use proto::temporal::api::failure::v1::Failure;
-use proto::temporal::api::nexus::v1::{request, Request};
+use proto::temporal::api::nexus::v1::{Request, request};
 use statemachine::deployment::route::{Routes, Stored};
 use statemachine::time::timestamp;
 use statemachine::{Fault, Kv, QueueKey, TaskType};

@@ -20,11 +20,11 @@ use futures::future::{BoxFuture, FutureExt};
 use futures::stream::{FuturesUnordered, StreamExt};
 use permits::PermitResult;
 pub use permits::{Permit, Permits};
-use statemachine::op::{answer, op, Op};
+use statemachine::op::{Op, answer, op};
 use statemachine::tables::OutboundKey;
-use statemachine::{budget, Fault, Reject};
+use statemachine::{Fault, Reject, budget};
 use tokio::sync::Notify;
-use tokio::time::{sleep, Instant};
+use tokio::time::{Instant, sleep};
 
 /// Number of rows read at a time.
 const PAGE_ROWS: usize = 1024;

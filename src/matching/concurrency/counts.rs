@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use super::places::Places;
 use crate::core::Core;
 use crate::service::Matching;
-use crate::types::{span, LaneKey, Task};
+use crate::types::{LaneKey, Task, span};
 
 /// Maximum number of lanes that one count takes for each reason.
 const LANES_MAX: usize = 128;

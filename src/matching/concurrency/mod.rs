@@ -150,11 +150,7 @@ impl Core {
                     Verdict::Wait => queue.backlog.block(&lane),
                     Verdict::Hold => {
                         queue.backlog.set_held(&lane, true);
-                        if may_hold {
-                            places.hold(now, key, &lane)
-                        } else {
-                            queue.backlog.evict(&lane)
-                        }
+                        if may_hold { places.hold(now, key, &lane) } else { queue.backlog.evict(&lane) }
                     }
                 }
             }

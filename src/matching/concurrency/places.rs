@@ -3,11 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 
-use everstep_base::simulation::{omits, Safeguard};
-use statemachine::concurrency::{lane, limits, Limit};
+use everstep_base::simulation::{Safeguard, omits};
+use statemachine::concurrency::{Limit, lane, limits};
 use statemachine::{QueueKey, TaskType};
 
-use crate::types::{span, LaneKey, Task, TaskKey};
+use crate::types::{LaneKey, Task, TaskKey, span};
 
 /// Interval between the counts of a full queue, in case the news of a freed place is lost.
 const COUNT_INTERVAL: i64 = span::SECOND / 4;

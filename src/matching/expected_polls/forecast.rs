@@ -36,11 +36,7 @@ impl Forecast {
     }
 
     fn streak_in(&self, window: i64) -> usize {
-        if window - self.window <= 2 {
-            self.streak
-        } else {
-            0
-        }
+        if window - self.window <= 2 { self.streak } else { 0 }
     }
 
     fn polls_in(&self, window: i64) -> usize {

@@ -21,7 +21,7 @@ use statemachine::op;
 
 use self::backoff::Backoff;
 use self::forecast::Forecast;
-use super::types::{span, Started};
+use super::types::{Started, span};
 
 /// A poll shows that its worker is busy only if it waited at most this long for a task, ns. After a longer wait, the
 /// worker's next poll may go to another node.

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use proto::temporal::api::taskqueue::v1::TaskQueueConfig;
 
-use super::support::{pages_of, poll, queue, sticky_queue, task, Bench};
+use super::support::{Bench, pages_of, poll, queue, sticky_queue, task};
 use crate::messages::{Delivery, Offered, Output, Poll, PollSource, Polled, QueueHome, Reason};
-use crate::types::{span, Exhausted, Limits, Task};
+use crate::types::{Exhausted, Limits, Task, span};
 
 const ROOM: usize = 8;
 
@@ -189,11 +189,9 @@ fn a_node_sends_new_tasks_to_a_home_that_has_a_backlog() {
         let offered = bench.core.offer(now, task(&queue("q"), "new", 3, now), Reason::Ready, QueueHome::Elsewhere);
         assert_eq!(offered == Offered::Taken, backlog == 0);
     }
-    assert!(bench
-        .core
-        .outputs
-        .iter()
-        .all(|output| matches!(output, Output::Serve { delivery: Delivery::Task(_), .. })));
+    assert!(
+        bench.core.outputs.iter().all(|output| matches!(output, Output::Serve { delivery: Delivery::Task(_), .. }))
+    );
 }
 
 #[test]

@@ -1,9 +1,9 @@
 //! Tests concurrency limits in the matching core, against a model of the shards.
 
-use statemachine::concurrency::{lane, Limit, ACTIVITIES};
+use statemachine::concurrency::{ACTIVITIES, Limit, lane};
 use statemachine::state::QueueConfig;
 
-use super::support::{queue, task, Bench};
+use super::support::{Bench, queue, task};
 use crate::messages::{PollSource, Polled, QueueHome, Reason};
 use crate::{Count, Counted, Limits, NotCounted, Task};
 

@@ -2,12 +2,12 @@
 
 use proto::everstep::peer::v1::QueryTask;
 use proto::temporal::api::taskqueue::v1::{RateLimit, RateLimitConfig, TaskQueueConfig};
-use statemachine::{op, QueueKey};
+use statemachine::{QueueKey, op};
 
-use super::support::{poll, queue, sticky_queue, task, Bench};
-use crate::messages::{Offered, PollSource, Polled, QueueHome, Reason};
-use crate::types::{span, Exhausted, Limits, Started, Task};
+use super::support::{Bench, poll, queue, sticky_queue, task};
 use crate::QueueLevel;
+use crate::messages::{Offered, PollSource, Polled, QueueHome, Reason};
+use crate::types::{Exhausted, Limits, Started, Task, span};
 
 #[test]
 fn a_task_offered_twice_is_queued_once() {

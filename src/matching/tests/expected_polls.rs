@@ -4,7 +4,7 @@ use statemachine::op;
 
 use super::support::Bench;
 use crate::messages::{Delivery, Offered, Output, PollSource, Polled, QueueHome};
-use crate::types::{span, Limits, Reservation, Started};
+use crate::types::{Limits, Reservation, Started, span};
 
 /// Returns a queue with a busy worker: `polls` of its polls were served without waiting in the last tenth of a second,
 /// and none is parked.

@@ -5,10 +5,10 @@ use std::time::Duration;
 use proto::everstep::peer::v1 as peer;
 use proto::temporal::api::workflowservice::v1::RespondQueryTaskCompletedRequest;
 use statemachine::QueueKey;
-use tokio::time::{sleep, Instant};
+use tokio::time::{Instant, sleep};
 
 use super::support::sticky_queue;
-use super::three_nodes::{cluster, cluster_started_at, moment, request, FROZEN};
+use super::three_nodes::{FROZEN, cluster, cluster_started_at, moment, request};
 use crate::types::span;
 use crate::{Limits, Matching, PollResult, QueryError, QueryRequest};
 

@@ -2,7 +2,7 @@
 
 use proto::everstep::peer::v1::QueryTask;
 
-use super::support::{queue, Bench};
+use super::support::{Bench, queue};
 use crate::messages::{Offered, Output, PollSource, Polled};
 use crate::types::span::SECOND;
 use crate::types::{Limits, Task};

@@ -5,10 +5,10 @@ use std::time::Duration;
 use futures::FutureExt;
 use proto::temporal::api::worker::v1::WorkerHeartbeat;
 use statemachine::op;
-use tokio::time::{sleep, Instant};
+use tokio::time::{Instant, sleep};
 
-use super::support::{queue, sticky_queue, task, FRESH};
-use super::three_nodes::{cluster, cluster_started_at, moment, request, take, FROZEN};
+use super::support::{FRESH, queue, sticky_queue, task};
+use super::three_nodes::{FROZEN, cluster, cluster_started_at, moment, request, take};
 use crate::messages::Reason;
 use crate::{LastPoll, Limits, PollRequest, PollResult, Started, Task};
 

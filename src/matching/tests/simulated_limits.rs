@@ -12,11 +12,11 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use statemachine::deployment::version;
 use statemachine::{QueueKey, TaskType};
-use tokio::time::{sleep, Instant};
+use tokio::time::{Instant, sleep};
 
 use super::simulation::seeds;
 use super::support::{first_of_lanes, queue, task};
-use super::three_nodes::{cluster, request, Cluster};
+use super::three_nodes::{Cluster, cluster, request};
 use crate::{Limits, PollRequest, PollResult};
 
 const TASKS_PER_VERSION: usize = 30;

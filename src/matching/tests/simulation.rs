@@ -10,11 +10,11 @@ use std::time::Duration;
 use futures::future::join_all;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use statemachine::{op, QueueKey};
+use statemachine::{QueueKey, op};
 use tokio::time::{sleep, timeout};
 
 use super::support::{first_of_lanes, queue, sticky_queue, task};
-use super::three_nodes::{cluster, request, Cluster};
+use super::three_nodes::{Cluster, cluster, request};
 use crate::types::span::SECOND;
 use crate::{LaneKey, Limits, Matching, PollResult, Reservation, Started, Task};
 

@@ -1,14 +1,14 @@
 //! A busy worker at a node that is not its queue's home.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use statemachine::{op, QueueKey};
-use tokio::time::{sleep, Instant};
+use statemachine::{QueueKey, op};
+use tokio::time::{Instant, sleep};
 
 use super::support::{queue, sticky_queue, task};
-use super::three_nodes::{cluster, moment, take, Cluster};
+use super::three_nodes::{Cluster, cluster, moment, take};
 use crate::{Limits, Started};
 
 /// Serves polls at the second node with that node's own tasks, one in each millisecond.

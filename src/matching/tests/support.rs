@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use proto::everstep::peer::v1::DescribeQueueResponse;
 use proto::temporal::api::taskqueue::v1::TaskQueueConfig;
 use statemachine::state::QueueConfig;
-use statemachine::{op, QueueKey, TaskType};
+use statemachine::{QueueKey, TaskType, op};
 
 use crate::backlog::Page;
 use crate::core::Core;
 use crate::lane_pages::merge_pages;
 use crate::messages::{Delivery, Offered, Output, Poll, PollSource, Polled, PollerId, QueueHome, Reason};
-use crate::types::{span, Limits, Reservation, Task};
+use crate::types::{Limits, Reservation, Task, span};
 
 /// A ready time that never lies in the past.
 pub(super) const FRESH: i64 = i64::MAX / 2;

@@ -1,18 +1,18 @@
 //! Three nodes in one process, without a network.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use futures::FutureExt;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use proto::everstep::peer::v1 as peer;
 use proto::everstep::peer::v1::matching_server::Matching as MatchingRpc;
-use statemachine::op::TaskRef;
 use statemachine::QueueKey;
-use tokio::time::{sleep, Instant};
+use statemachine::op::TaskRef;
+use tokio::time::{Instant, sleep};
 use tonic::Request;
 
 use super::support::{first_of_lanes, pages_of, poller};

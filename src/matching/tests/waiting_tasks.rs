@@ -2,9 +2,9 @@
 
 use statemachine::op;
 
-use super::support::{sticky_queue, task, Bench};
+use super::support::{Bench, sticky_queue, task};
 use crate::messages::{Offered, PollSource, Polled, QueueHome, Reason};
-use crate::types::{span, Reservation, Started, Task};
+use crate::types::{Reservation, Started, Task, span};
 
 /// Returns a queue whose workers got ten tasks each within the last tenth of a second.
 fn busy(workers: &[&str]) -> Bench {

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::Path;
 
-use anyhow::{ensure, Context};
+use anyhow::{Context, ensure};
 use everstep_base::http_json as json;
+use proto::Message;
 use proto::temporal::api::history::v1::{History, HistoryEvent};
 use proto::temporal::api::workflowservice::v1::GetWorkflowExecutionHistoryResponse;
-use proto::Message;
 use serde_json::value::RawValue;
 
 use crate::decoded_payloads;

@@ -8,28 +8,28 @@ use std::cell::OnceCell;
 use std::collections::{HashMap, HashSet};
 use std::path::{Path, PathBuf};
 
-use anyhow::{bail, ensure, Context};
+use anyhow::{Context, bail, ensure};
 use everstep_base::boxed;
 use futures::TryStreamExt;
-use proto::everstep::migration::v1::op::Kind;
 use proto::everstep::migration::v1::BeginImport;
+use proto::everstep::migration::v1::op::Kind;
 use proto::everstep::migration_service::v1::import_request::Item;
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::enums::v1::WorkflowTaskFailedCause;
-use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::HistoryEvent;
+use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::namespace::v1::NamespaceConfig;
 use statemachine::limits::Limits;
 use statemachine::op::NamespaceMetadata;
-use statemachine::time::{duration, TIMEOUT_MAX};
+use statemachine::time::{TIMEOUT_MAX, duration};
 
 use self::archive::Record;
 pub use self::formats::histories;
 use self::formats::read_file;
 use super::report::{Problem, Report};
 use super::server::Server;
-use super::settings::{self, refusal, Names};
-use super::to_everstep::parts::{parts, State, Trial};
+use super::settings::{self, Names, refusal};
+use super::to_everstep::parts::{State, Trial, parts};
 use super::verify::comparable;
 use super::{events, runs, time_of};
 

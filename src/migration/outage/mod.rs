@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use futures::stream::{self, LocalBoxStream};
 use futures::{StreamExt, TryStreamExt};
-use proto::everstep::migration::v1::standalone_ref::Kind;
 use proto::everstep::migration::v1::StandaloneRef;
+use proto::everstep::migration::v1::standalone_ref::Kind;
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::failure::v1::Failure;
 use statemachine::time::SECOND;

@@ -1,7 +1,7 @@
 //! What a seal has done to a standalone activity or Nexus operation.
 
-use proto::everstep::migration::v1::standalone::Kind as Rows;
 use proto::everstep::migration::v1::StandaloneRef;
+use proto::everstep::migration::v1::standalone::Kind as Rows;
 use proto::temporal::api::enums::v1::{ActivityExecutionStatus as Status, NexusOperationExecutionStatus};
 
 use super::{Harm, Pending, Task};

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use super::missed::BACKFILL;
 use super::requests::{Request, Requests};
-use super::{all_times, describe, jitter, scheduler, Schedule, LAG_MAX};
+use super::{LAG_MAX, Schedule, all_times, describe, jitter, scheduler};
 use crate::report::{Problem, Report};
 use crate::server::{Failed, Server};
 use crate::{now, rfc3339, time_of, uncertain};

@@ -9,10 +9,10 @@ use statemachine::time::{MILLISECOND, SECOND};
 use tokio::time::sleep;
 
 use super::requests::Requests;
-use super::{all_times, describe, overlap, overtaken_since, scheduler, times, timing, Schedule, Span, LAG_MAX};
+use super::{LAG_MAX, Schedule, Span, all_times, describe, overlap, overtaken_since, scheduler, times, timing};
 use crate::report::Problem;
 use crate::server::Failed;
-use crate::{now, time_of, Server};
+use crate::{Server, now, time_of};
 
 /// A backfill on Temporal counts as in progress if it starts so many workflows within that time, each for a time well in the past.
 const BACKFILLED_MIN: usize = 5;

@@ -11,10 +11,10 @@ use anyhow::{bail, ensure};
 use everstep_base::client::MIGRATION_CLIENT;
 use proto::temporal::api::schedule::v1::{Schedule as Definition, SchedulePatch, ScheduleState};
 use proto::temporal::api::workflowservice::v1::{PatchScheduleRequest, UpdateScheduleRequest};
-use tokio::time::{sleep, Instant};
+use tokio::time::{Instant, sleep};
 
 use super::requests::Requests;
-use super::{describe, failed_since, outdated_note, Schedule};
+use super::{Schedule, describe, failed_since, outdated_note};
 use crate::condition::Condition;
 use crate::server::{Failed, Server};
 use crate::{time_of, uncertain};

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use crate::report::{Problem, Report};
-use crate::{owner, Server};
+use crate::{Server, owner};
 
 /// The key's value is a JSON array of schedule ids.
 pub const KEY: &str = "everstep-given-up-schedules";

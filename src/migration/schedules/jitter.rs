@@ -7,12 +7,12 @@
 use std::time::Duration;
 
 use proto::temporal::api::common::v1::WorkflowExecution;
-use statemachine::time::{nanos_of_timestamp, HOUR, MILLISECOND, SECOND};
+use statemachine::time::{HOUR, MILLISECOND, SECOND, nanos_of_timestamp};
 use tokio::time::sleep;
 
 use super::missed::BACKFILL;
 use super::requests::{Request, Requests};
-use super::{all_times, before_delayed, describe, times, Refused, Schedule, Span, LAG_MAX};
+use super::{LAG_MAX, Refused, Schedule, Span, all_times, before_delayed, describe, times};
 use crate::server::{Failed, Server};
 use crate::version::Version;
 use crate::{now, rfc3339, runs, time_of, uncertain};

@@ -7,7 +7,7 @@ use proto::temporal::api::workflowservice::v1::ListSchedulesRequest;
 use statemachine::time::MINUTE;
 use tonic::Status;
 
-use super::{describe, scheduler, Paused};
+use super::{Paused, describe, scheduler};
 use crate::report::{Problem, Report};
 use crate::server::{Failed, Server};
 use crate::{now, rfc3339, runs};

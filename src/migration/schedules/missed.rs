@@ -6,7 +6,7 @@ use super::jitter::{self, Fate};
 use super::requests::Requests;
 use super::timing::{self, Update};
 use super::{
-    before_delayed, buffer, overlap, overtaken_since, scheduler, taken_over, times, Pause, Schedule, Span, LAG_MAX,
+    LAG_MAX, Pause, Schedule, Span, before_delayed, buffer, overlap, overtaken_since, scheduler, taken_over, times,
 };
 use crate::server::Server;
 use crate::{now, rfc3339, time_of, uncertain};

@@ -32,19 +32,19 @@ use proto::temporal::api::workflow::v1::{NewWorkflowExecutionInfo, WorkflowExecu
 use proto::temporal::api::workflowservice::v1::{DescribeScheduleRequest, DescribeScheduleResponse};
 use statemachine::schedule::import::sequence_number;
 pub use statemachine::schedule::suspend::Pause;
-use statemachine::time::{nanos_of_timestamp, nanos_or_zero, timestamp, MILLISECOND, SECOND};
+use statemachine::time::{MILLISECOND, SECOND, nanos_of_timestamp, nanos_or_zero, timestamp};
 
 pub use self::buffer::{has_late_actions, lost_actions, moved_at};
 pub use self::jitter::{delayed_at, taken_early};
 pub use self::list::{ids, report_unlisted};
 use self::note::Steps;
 pub use self::overlap::require_no_skips;
-pub use self::pause::{pause, require_possible, Refused};
+pub use self::pause::{Refused, pause, require_possible};
 pub use self::paused::Paused;
 use self::remaining::{all_times, before_delayed, overtaken_since, times};
 pub use self::remaining::{handled_until, remains_after};
 use self::requests::{Request, Requests};
-pub use self::resume_all::{resume_all, Resumed, Wait};
+pub use self::resume_all::{Resumed, Wait, resume_all};
 pub use self::scheduler::{is_chasm, last_outcome};
 use self::timing::Timing;
 use super::server::{Failed, Server};
@@ -108,11 +108,7 @@ impl Schedule {
 
     fn remaining_actions(&self) -> usize {
         let remaining = usize::try_from(self.stored.remaining_actions).unwrap_or_default();
-        if self.stored.limited_actions {
-            remaining
-        } else {
-            usize::MAX
-        }
+        if self.stored.limited_actions { remaining } else { usize::MAX }
     }
 
     /// Like [`Self::remaining_actions`], but with those that the schedule has used since the migration's latest step.

@@ -2,8 +2,8 @@
 //! request that takes a step also records it, and a command that is killed leaves nothing half done.
 
 use proto::temporal::api::schedule::v1::ScheduleState;
-use statemachine::schedule::suspend::{Pause, NOTE_SEPARATOR};
 use statemachine::schedule::NOTES_BYTES_MAX;
+use statemachine::schedule::suspend::{NOTE_SEPARATOR, Pause};
 use statemachine::text::truncate;
 
 use super::Timing;

@@ -7,7 +7,7 @@ use proto::temporal::api::schedule::v1::SchedulePatch;
 
 use super::missed::BACKFILL;
 use super::requests::{Request, Requests};
-use super::{change, Schedule, LAG_MAX};
+use super::{LAG_MAX, Schedule, change};
 use crate::server::{Failed, Server};
 use crate::{rfc3339, time_of, uncertain};
 

@@ -2,10 +2,10 @@
 
 use anyhow::ensure;
 use proto::temporal::api::enums::v1::{ScheduleOverlapPolicy as Policy, TaskQueueType};
-use statemachine::time::{nanos_of_timestamp, MINUTE};
+use statemachine::time::{MINUTE, nanos_of_timestamp};
 
 use super::missed::BACKFILL;
-use super::{scheduler, times, Refused, Schedule, Span};
+use super::{Refused, Schedule, Span, scheduler, times};
 use crate::server::{Failed, Server};
 use crate::{rfc3339, settings, time_of, uncertain};
 

@@ -5,11 +5,11 @@ use std::time::Duration;
 use anyhow::bail;
 use proto::everstep::migration_service::v1::SuspendScheduleRequest;
 use proto::temporal::api::schedule::v1::SchedulePatch;
-use tokio::time::{sleep, Instant};
+use tokio::time::{Instant, sleep};
 
 use super::note::Steps;
 use super::{
-    backfill, change, describe, jitter, overlap, remains_after, resume, taken_over, Pause, Schedule, STEPS_MAX,
+    Pause, STEPS_MAX, Schedule, backfill, change, describe, jitter, overlap, remains_after, resume, taken_over,
 };
 use crate::server::{Failed, Server};
 use crate::{now, uncertain};

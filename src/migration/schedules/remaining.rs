@@ -5,7 +5,7 @@ use proto::temporal::api::workflowservice::v1::ListScheduleMatchingTimesRequest;
 use statemachine::schedule::import::continues_after;
 use statemachine::time::{nanos_of_timestamp, timestamp};
 
-use super::{jitter, scheduler, Schedule, LAG_MAX};
+use super::{LAG_MAX, Schedule, jitter, scheduler};
 use crate::server::{Failed, Server};
 use crate::{now, time_of};
 

@@ -5,8 +5,8 @@
 
 use everstep_base::client::MIGRATION_CLIENT;
 use proto::temporal::api::enums::v1::EventType;
-use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::HistoryEvent;
+use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::schedule::v1::{Schedule as Definition, SchedulePatch, ScheduleState};
 use proto::temporal::api::workflowservice::v1::GetWorkflowExecutionHistoryReverseRequest;
 use proto::temporal::server::api::adminservice::v1::{FullUpdateRequest, StartScheduleArgs};
@@ -14,7 +14,7 @@ use statemachine::text::truncate;
 use statemachine::time::SECOND;
 
 use super::note::Steps;
-use super::{scheduler, Span, Timing, LAG_MAX};
+use super::{LAG_MAX, Span, Timing, scheduler};
 use crate::server::{Failed, Server};
 use crate::{now, time_of};
 

@@ -10,16 +10,16 @@ use std::time::Duration;
 use anyhow::bail;
 use proto::everstep::migration_service::v1::ResumeScheduleRequest;
 use proto::temporal::api::schedule::v1::{BackfillRequest, SchedulePatch, ScheduleState};
-use statemachine::time::{timestamp, MILLISECOND, SECOND};
 use statemachine::Rule;
+use statemachine::time::{MILLISECOND, SECOND, timestamp};
 use tokio::time::sleep;
 
 use super::jitter::Delayed;
 use super::note::Steps;
 use super::requests::Requests;
 use super::{
-    all_times, change, describe, jitter, missed, outdated_note, overlap, scheduler, taken_over, times, Pause, Schedule,
-    Span, Timing, LAG_MAX, STEPS_MAX,
+    LAG_MAX, Pause, STEPS_MAX, Schedule, Span, Timing, all_times, change, describe, jitter, missed, outdated_note,
+    overlap, scheduler, taken_over, times,
 };
 use crate::server::{Failed, Server};
 use crate::version::Version;

@@ -8,7 +8,7 @@ use futures::{StreamExt, TryStreamExt};
 
 use super::jitter::{self, Delayed};
 use super::resume::resume;
-use super::{backfill, STEPS_MAX};
+use super::{STEPS_MAX, backfill};
 use crate::server::{Failed, Server};
 use crate::{late, now, runs};
 

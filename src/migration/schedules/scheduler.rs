@@ -1,6 +1,7 @@
 //! Reads what no description has from the workflow with which Temporal runs a schedule.
 
 use everstep_base::client::MIGRATION_CLIENT;
+use proto::Message;
 use proto::everstep::migration::v1::LastOutcome;
 use proto::temporal::api::common::v1::{Payloads, WorkflowExecution};
 use proto::temporal::api::enums::v1::{
@@ -11,12 +12,11 @@ use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::{HistoryEvent, WorkflowExecutionSignaledEventAttributes as Signaled};
 use proto::temporal::api::schedule::v1::{BackfillRequest, ScheduleInfo, SchedulePatch};
 use proto::temporal::server::api::adminservice::v1::{StartScheduleArgs, WatchWorkflowResponse};
-use proto::Message;
 use statemachine::time::{MILLISECOND, SECOND};
 
-use super::{Span, LAG_MAX};
+use super::{LAG_MAX, Span};
 use crate::server::Failed;
-use crate::{runs, time_of, Server};
+use crate::{Server, runs, time_of};
 
 const ID_PREFIX: &str = "temporal-sys-scheduler:";
 pub const WORKFLOW_TYPE: &str = "temporal-sys-scheduler-workflow";

@@ -6,7 +6,7 @@ use super::missed::BACKFILL;
 use super::note::Steps;
 use super::requests::{Request, Requests};
 use super::timing::{self, Update};
-use super::{change, describe, jitter, outdated_note, scheduler, times, Schedule, Span, LAG_MAX};
+use super::{LAG_MAX, Schedule, Span, change, describe, jitter, outdated_note, scheduler, times};
 use crate::server::Server;
 use crate::{now, rfc3339, uncertain};
 

@@ -5,14 +5,14 @@
 
 use std::fmt;
 
+use proto::Message;
 use proto::temporal::api::enums::v1::ScheduleOverlapPolicy as Policy;
 use proto::temporal::api::schedule::v1::Schedule as Definition;
-use proto::Message;
 use statemachine::schedule::spec;
 
 use super::note::Steps;
 use super::requests::{Request, Requests};
-use super::{Schedule, LAG_MAX};
+use super::{LAG_MAX, Schedule};
 use crate::server::{Failed, Server};
 use crate::time_of;
 
@@ -90,7 +90,7 @@ pub fn update_by(requests: &[Request], timing: Option<Timing>) -> Option<Update>
 #[cfg(test)]
 mod tests {
     use proto::temporal::api::schedule::v1::{IntervalSpec, Range, ScheduleSpec, StructuredCalendarSpec};
-    use statemachine::time::{duration, HOUR};
+    use statemachine::time::{HOUR, duration};
 
     use super::*;
 

@@ -6,7 +6,7 @@ use proto::everstep::migration_service::v1 as own;
 use proto::temporal::api::common::v1::{Callback, WorkflowExecution};
 use statemachine::state;
 
-use super::{Failed, Server, LIST_PAGE};
+use super::{Failed, LIST_PAGE, Server};
 
 impl Server {
     pub async fn signal_request_ids(&self, run: &WorkflowExecution) -> Result<Vec<String>, Failed> {

@@ -1,12 +1,12 @@
 //! The RPCs that a migration calls.
 
 use prost::Name;
+use proto::Message;
 use proto::everstep::archive::v1 as archive;
 use proto::everstep::migration_service::v1 as own;
 use proto::temporal::api::operatorservice::v1 as operator;
 use proto::temporal::api::workflowservice::v1 as api;
 use proto::temporal::server::api::adminservice::v1 as admin;
-use proto::Message;
 use statemachine::concurrency;
 
 /// The request of a unary RPC, whose name is the request's without `Request`.

@@ -2,9 +2,9 @@
 //! that Everstep stores of them.
 
 use proto::everstep::batch::v1::Job;
-use proto::everstep::migration::v1::{standalone::Kind as Rows, standalone_ref::Kind};
 use proto::everstep::migration::v1::{ActivityRows, BatchRows, OperationRows, StandaloneRef};
-use proto::everstep::nexus::v1::{self as nexus, outcome, Attempts, Cancellation, Operation, Outcome};
+use proto::everstep::migration::v1::{standalone::Kind as Rows, standalone_ref::Kind};
+use proto::everstep::nexus::v1::{self as nexus, Attempts, Cancellation, Operation, Outcome, outcome};
 use proto::everstep::standalone::v1::{Definition, Execution, Request};
 use proto::temporal::api::activity::v1::{ActivityExecutionInfo, CallbackInfo};
 use proto::temporal::api::enums::v1::{
@@ -233,8 +233,8 @@ fn batch(described: api::DescribeBatchOperationResponse) -> BatchRows {
 /// Returns an operation of this type. A description tells none of its arguments but the identity.
 #[expect(deprecated, reason = "servers answer with the older names too")]
 fn batch_operation(kind: BatchOperationType, identity: String) -> Option<BatchOperation> {
-    use proto::temporal::api::batch::v1 as batch;
     use BatchOperationType as T;
+    use proto::temporal::api::batch::v1 as batch;
     macro_rules! by {
         ($variant:ident($message:ident)) => {
             BatchOperation::$variant(batch::$message { identity, ..Default::default() })

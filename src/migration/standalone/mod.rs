@@ -3,7 +3,8 @@
 mod described;
 
 use bytes::Bytes;
-use futures::{stream, Stream, StreamExt, TryStreamExt};
+use futures::{Stream, StreamExt, TryStreamExt, stream};
+use proto::Message;
 use proto::everstep::migration::v1::standalone::Kind as Rows;
 use proto::everstep::migration::v1::standalone_ref::Kind;
 use proto::everstep::migration::v1::{Standalone, StandaloneRef};
@@ -11,7 +12,6 @@ use proto::everstep::migration_service::v1::GetStandaloneRequest;
 use proto::temporal::api::enums::v1::{ActivityExecutionStatus, NexusOperationExecutionStatus};
 use proto::temporal::api::failure::v1::failure::FailureInfo;
 use proto::temporal::api::workflowservice::v1 as api;
-use proto::Message;
 
 use super::report::{Problem, Report};
 use super::server::{Failed, Server};

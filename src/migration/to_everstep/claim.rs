@@ -3,11 +3,11 @@
 
 use std::sync::Arc;
 
-use anyhow::{ensure, Context};
-use proto::everstep::migration::v1::{self as ops, op::Kind, UndoImport};
+use anyhow::{Context, ensure};
+use proto::everstep::migration::v1::{self as ops, UndoImport, op::Kind};
 use statemachine::migration::UNDO_CLAIM;
-use statemachine::state::migration::Stage;
 use statemachine::state::Namespace;
+use statemachine::state::migration::Stage;
 use statemachine::system::namespace::is_deleted;
 
 use super::unfinished;
@@ -16,7 +16,7 @@ use crate::schedules::Wait;
 use crate::server::Server;
 use crate::turn::Turn;
 use crate::uncertain::Unacknowledged;
-use crate::{late, owner, reopen, Migration};
+use crate::{Migration, late, owner, reopen};
 
 /// A new import has this claim.
 const COPY_CLAIM: u64 = 0;

@@ -9,7 +9,7 @@ use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{bail, ensure, Context};
+use anyhow::{Context, bail, ensure};
 use futures::{Stream, StreamExt, TryStreamExt};
 use proto::everstep::migration::v1::op::Kind;
 use proto::everstep::migration::v1::{CopiedRun, FinishImport};
@@ -17,24 +17,24 @@ use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::enums::v1::TaskQueueType;
 use statemachine::migration::MESSAGE_TIME;
 use statemachine::tables::id_bytes;
-use tokio::time::{sleep, sleep_until, Instant};
+use tokio::time::{Instant, sleep, sleep_until};
 
-use super::claim::{note_earlier_commands, Claim};
+use super::claim::{Claim, note_earlier_commands};
 use super::run::{Copier, Outcome};
 use super::{
-    begin, copier, namespace, record, require_movable, require_no_hand_over, rewind, standalone, standing, with_copies,
-    Standing,
+    Standing, begin, copier, namespace, record, require_movable, require_no_hand_over, rewind, standalone, standing,
+    with_copies,
 };
 use crate::condition::Condition;
 use crate::lists::Pages;
 use crate::progress::Progress;
 use crate::references::References;
-use crate::report::{Problem, Report, GIVEN_UP};
+use crate::report::{GIVEN_UP, Problem, Report};
 use crate::server::Server;
 use crate::settings::{self, Names};
 use crate::turn::Turn;
 use crate::workers::{Queues, Watch};
-use crate::{durable, endpoints, fence, late, now, owner, reopen, runs, uncertain, Concessions, Migration};
+use crate::{Concessions, Migration, durable, endpoints, fence, late, now, owner, reopen, runs, uncertain};
 
 /// How long the source is left alone before the last pass, so that the pass finds the clients that still use it.
 const QUIET_TIME: Duration = Duration::from_secs(5);
@@ -104,7 +104,9 @@ async fn complete(
         ));
     }
     if let Some(queue) = fence::lifted(source, &fence::recorded(source).await?).await?.first() {
-        bail!("{source} can run moved activities, because a user has reopened the task queue {queue:?}: set its rate limit to 0");
+        bail!(
+            "{source} can run moved activities, because a user has reopened the task queue {queue:?}: set its rate limit to 0"
+        );
     }
     require_closed().await
 }

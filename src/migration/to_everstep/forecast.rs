@@ -4,7 +4,7 @@ use statemachine::time::SECOND;
 
 use super::{Copied, FINISH_RATE};
 use crate::version::Version;
-use crate::{now, runs, settings, workers, Report, Server};
+use crate::{Report, Server, now, runs, settings, workers};
 
 /// The part of the pause that does not depend on the number of runs: the last workflow tasks time out.
 const PAUSE_SECONDS_MIN: i64 = 12;

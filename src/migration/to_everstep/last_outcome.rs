@@ -8,7 +8,7 @@ use proto::temporal::api::workflowservice::v1::GetWorkflowExecutionHistoryReques
 
 use crate::schedules::Schedule;
 use crate::server::Failed;
-use crate::{runs, Server};
+use crate::{Server, runs};
 
 /// Returns `None` if they cannot be found.
 pub async fn of(source: &Server, id: &str, schedule: &Schedule) -> Result<Option<LastOutcome>, Failed> {

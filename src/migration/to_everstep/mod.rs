@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{bail, Context};
+use anyhow::{Context, bail};
 use everstep_base::config::Config;
 use futures::{Stream, StreamExt, TryStreamExt};
 use proto::everstep::migration::v1::op::Kind;
@@ -27,15 +27,15 @@ use statemachine::state::migration::Stage;
 use statemachine::state::{self};
 use statemachine::time::MINUTE;
 
-pub(super) use self::claim::undo;
 use self::claim::Claim;
-pub(super) use self::cut::{finish, is_recovered_since_finish, SEALING_TIME};
+pub(super) use self::claim::undo;
+pub(super) use self::cut::{SEALING_TIME, finish, is_recovered_since_finish};
 use self::parts::Trial;
 use self::run::{Copier, Outcome};
 use super::progress::Progress;
 use super::report::{Problem, Report};
 use super::settings::{self, Names};
-use super::{endpoints, name_is_taken, now, owner, runs, Migration};
+use super::{Migration, endpoints, name_is_taken, now, owner, runs};
 use crate::lists::Pages;
 use crate::references::References;
 use crate::schedules::given_up;
@@ -97,7 +97,10 @@ pub(super) async fn unfinished(migration: &Migration) -> anyhow::Result<state::N
 }
 
 fn finished(migration: &Migration) -> String {
-    format!("`finish` has ended, and {} owns the namespace; an export from there moves it back once the source's namespace is deleted", migration.target)
+    format!(
+        "`finish` has ended, and {} owns the namespace; an export from there moves it back once the source's namespace is deleted",
+        migration.target
+    )
 }
 
 /// Fails if the source is too old, or if this target or another has taken over.

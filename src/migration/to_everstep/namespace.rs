@@ -16,11 +16,10 @@ use super::run::Copier;
 use crate::report::{Problem, Report};
 use crate::schedules::{self, Schedule, ScheduleVersion};
 use crate::server::{Failed, Server};
-use crate::settings::{self, refusal, Names};
+use crate::settings::{self, Names, refusal};
 use crate::{late, runs};
 
-const ON_CHASM: &str =
-    "it runs on Temporal's CHASM scheduler, where a migration's pause could skip or repeat times: pause it \
+const ON_CHASM: &str = "it runs on Temporal's CHASM scheduler, where a migration's pause could skip or repeat times: pause it \
     yourself and let its workflows end, then unpause and backfill it at the target";
 
 #[derive(Default)]

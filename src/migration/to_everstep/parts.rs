@@ -3,17 +3,17 @@
 use std::collections::BTreeMap;
 
 use prost::Message;
-use proto::everstep::migration::v1::{op::Kind, CopiedRun, Op, PutRun, RunState, Standalone};
+use proto::everstep::migration::v1::{CopiedRun, Op, PutRun, RunState, Standalone, op::Kind};
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::enums::v1::EventType;
 use proto::temporal::api::history::v1::HistoryEvent;
 use proto::temporal::api::workflow::v1::PendingActivityInfo;
+use statemachine::MemoryKv;
 use statemachine::callback::is_done;
 use statemachine::limits::Limits;
 use statemachine::migration::{copied, dry_run};
 use statemachine::op::NamespaceMetadata;
 use statemachine::reject::Stop;
-use statemachine::MemoryKv;
 
 use crate::now;
 use crate::runs::Described;
@@ -147,7 +147,9 @@ impl Trial {
     pub fn check_size(&self, run: &Described) -> Result<(), String> {
         let (events, bytes) = (run.info.history_length, run.info.history_size_bytes);
         match events / 2 > self.limits.history_events || bytes / 2 > self.limits.history_bytes {
-            true => Err(format!("its history of {events} events and {bytes} bytes exceeds limits.history_events or limits.history_bytes")),
+            true => Err(format!(
+                "its history of {events} events and {bytes} bytes exceeds limits.history_events or limits.history_bytes"
+            )),
             false => Ok(()),
         }
     }

@@ -14,7 +14,7 @@ use statemachine::migration::waiting_callbacks;
 use statemachine::time::{MINUTE, SECOND};
 use tokio::time::Instant;
 
-use super::parts::{parts, State, Trial};
+use super::parts::{State, Trial, parts};
 use crate::activities::Attempt;
 use crate::limits::{self, Excess};
 use crate::references::References;
@@ -22,7 +22,7 @@ use crate::runs::{self, Described};
 use crate::server::Failed;
 use crate::settings::Names;
 use crate::workers::Queues;
-use crate::{attempts, events, now, time_of, Migration};
+use crate::{Migration, attempts, events, now, time_of};
 
 /// How long clients may retry a signal.
 const RETRY_TIME_MAX: i64 = 5 * MINUTE;

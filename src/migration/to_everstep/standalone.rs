@@ -18,8 +18,8 @@ use crate::activities::Attempt;
 use crate::progress::Progress;
 use crate::report::Report;
 use crate::server::Failed;
-use crate::settings::{refusal, Names};
-use crate::standalone::{self, listed, CONCURRENCY, KINDS, OPEN};
+use crate::settings::{Names, refusal};
+use crate::standalone::{self, CONCURRENCY, KINDS, OPEN, listed};
 use crate::workers::Queues;
 use crate::{callbacks, rfc3339};
 

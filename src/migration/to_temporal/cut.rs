@@ -5,7 +5,7 @@ use std::future::ready;
 use std::pin::pin;
 use std::sync::Arc;
 
-use anyhow::{bail, ensure, Context};
+use anyhow::{Context, bail, ensure};
 use everstep_base::client::MIGRATION_CLIENT;
 use futures::{StreamExt, TryStreamExt};
 use proto::temporal::api::common::v1::WorkflowExecution;
@@ -13,23 +13,23 @@ use proto::temporal::api::enums::v1::TaskQueueType;
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use proto::temporal::api::workflowservice::v1 as api;
 use statemachine::time::SECOND;
-use tokio::time::{sleep, Instant};
+use tokio::time::{Instant, sleep};
 use tonic::Code;
 
 use super::run::Target;
 use super::{
-    begin, copy_settings, deployments, export_each, export_runs, find, orphans, probe, record, survey, trial, Created,
-    CUT_KEY, DELAYED_KEY, FINISHED_KEY, UNDONE_KEY,
+    CUT_KEY, Created, DELAYED_KEY, FINISHED_KEY, UNDONE_KEY, begin, copy_settings, deployments, export_each,
+    export_runs, find, orphans, probe, record, survey, trial,
 };
 use crate::progress::Progress;
-use crate::report::{Problem, Report, GIVEN_UP};
-use crate::schedules::{given_up, Pause, Resumed, Wait};
-use crate::settings::{self, refusal, Names};
+use crate::report::{GIVEN_UP, Problem, Report};
+use crate::schedules::{Pause, Resumed, Wait, given_up};
+use crate::settings::{self, Names, refusal};
 use crate::to_everstep::SEALING_TIME;
 use crate::turn::Turn;
 use crate::{
-    durable, endpoints, late, messages, now, owner, reopen, rfc3339, runs, schedules, standalone, uncertain,
-    Concessions, Migration, Server,
+    Concessions, Migration, Server, durable, endpoints, late, messages, now, owner, reopen, rfc3339, runs, schedules,
+    standalone, uncertain,
 };
 
 /// Runs that closed this shortly before the cut may not have told their parents and children yet.

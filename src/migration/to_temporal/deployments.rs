@@ -13,7 +13,7 @@ use proto::temporal::api::workflowservice::v1 as api;
 use crate::report::{Problem, Report};
 use crate::server::{Failed, Server};
 use crate::settings::{self, refusal};
-use crate::{runs, Migration};
+use crate::{Migration, runs};
 
 /// Temporal refuses a poll with less than two seconds.
 const POLL_TIME: Duration = Duration::from_secs(3);

@@ -15,14 +15,14 @@ mod trial;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{bail, ensure, Context};
+use anyhow::{Context, bail, ensure};
 use futures::{Stream, TryStreamExt};
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::namespace::v1::{NamespaceConfig, NamespaceInfo, UpdateNamespaceInfo};
 use proto::temporal::api::operatorservice::v1::DeleteNamespaceRequest;
 use proto::temporal::api::workflowservice::v1 as api;
 use statemachine::time::SECOND;
-use tokio::time::{sleep, Instant};
+use tokio::time::{Instant, sleep};
 use tonic::Code;
 
 pub(super) use self::cut::finish;
@@ -32,7 +32,7 @@ use super::progress::Progress;
 use super::report::{Problem, Report};
 use super::schedules::Wait;
 use super::settings::{self, Names};
-use super::{messages, name_is_taken, now, owner, reopen, rfc3339, runs, Migration, Server};
+use super::{Migration, Server, messages, name_is_taken, now, owner, reopen, rfc3339, runs};
 
 /// Keys in the data of the target's namespace: the source's namespace id, the time before which all closed runs are
 /// copied, the cut, from which on Temporal may have open runs, and the end of `finish`.

@@ -10,7 +10,7 @@ use proto::temporal::api::workflow::v1::PendingChildExecutionInfo;
 use proto::temporal::api::workflowservice::v1 as api;
 
 use crate::server::{Failed, Server};
-use crate::{runs, time_of, Migration};
+use crate::{Migration, runs, time_of};
 
 /// The reason and the identity with which Temporal itself ends such children.
 const REASON: &str = "by parent close policy";

@@ -2,7 +2,7 @@
 
 use everstep_base::client::MIGRATION_CLIENT;
 use proto::temporal::api::common::v1::WorkflowType;
-use proto::temporal::api::schedule::v1::{schedule_action::Action, Schedule, ScheduleAction};
+use proto::temporal::api::schedule::v1::{Schedule, ScheduleAction, schedule_action::Action};
 use proto::temporal::api::taskqueue::v1::TaskQueue;
 use proto::temporal::api::workflow::v1::NewWorkflowExecutionInfo;
 use proto::temporal::api::workflowservice::v1::{CreateScheduleRequest, DeleteScheduleRequest};
@@ -10,11 +10,10 @@ use tonic::Code;
 
 use crate::report::{Problem, Report};
 use crate::server::Failed;
-use crate::{schedules, turn, Migration};
+use crate::{Migration, schedules, turn};
 
 const PREFIX: &str = "everstep-probe-";
-const ON_CHASM: &str =
-    "the target would run it on its CHASM scheduler, which can skip or repeat times, and start nothing after an \
+const ON_CHASM: &str = "the target would run it on its CHASM scheduler, which can skip or repeat times, and start nothing after an \
     unpause until it is updated: switch history.enableCHASMSchedulerCreation off for the export";
 
 /// Reports the source's schedules if the target would run them on its CHASM scheduler.

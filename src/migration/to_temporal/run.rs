@@ -1,18 +1,18 @@
 //! Hands one run to Temporal's AdminService, which rebuilds the run's state from its history.
 
+use proto::Message;
 use proto::temporal::api::common::v1::{DataBlob, WorkflowExecution};
 use proto::temporal::api::enums::v1::{CallbackState, EncodingType, EventType, WorkflowExecutionStatus};
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::{History, HistoryEvent, WorkflowExecutionStartedEventAttributes as Started};
 use proto::temporal::server::api::adminservice::v1::versions::Item;
 use proto::temporal::server::api::adminservice::v1::{ImportWorkflowExecutionRequest, Versions};
-use proto::Message;
 use statemachine::migration::update_of;
 use statemachine::time::SECOND;
 
 use crate::server::{Failed, Server};
 use crate::to_everstep::parts::groups;
-use crate::{events, runs, time_of, Migration};
+use crate::{Migration, events, runs, time_of};
 
 /// Maximum size of the batches in one request, unless one alone is larger.
 const REQUEST_BYTES: usize = 1 << 20;

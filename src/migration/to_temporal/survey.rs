@@ -8,14 +8,14 @@ use futures::TryStreamExt;
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::server::api::adminservice::v1::{ImportWorkflowExecutionRequest, Versions};
 use statemachine::time::nanos_or_zero;
-use tokio::time::{sleep, Instant};
+use tokio::time::{Instant, sleep};
 use tonic::Code;
 
 use crate::report::{Problem, Report};
 use crate::runs::{self, Described};
 use crate::server::Server;
 use crate::settings::{self, Names};
-use crate::{endpoints, outage, schedules, standalone, Migration};
+use crate::{Migration, endpoints, outage, schedules, standalone};
 
 /// How long the source may take to settle. A workflow task times out after two minutes at most.
 const SETTLING_MAX: Duration = Duration::from_secs(150);

@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, OnceLock};
 
 use futures::TryStreamExt;
+use proto::Message;
 use proto::temporal::api::common::v1::{SearchAttributes, WorkflowExecution};
-use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::HistoryEvent;
+use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::schedule::v1::schedule_action::Action;
 use proto::temporal::api::workflowservice::v1::DescribeNamespaceRequest;
-use proto::Message;
 use statemachine::limits::Limits;
-use statemachine::time::{nanos_or_zero, SECOND};
+use statemachine::time::{SECOND, nanos_or_zero};
 
 use super::run::{self, Target};
 use super::survey::{self, SYSTEM_NAMESPACE};
@@ -21,7 +21,7 @@ use crate::report::Problem;
 use crate::runs::{self, Described};
 use crate::schedules::Schedule;
 use crate::server::{Failed, Server};
-use crate::{events, now, schedules, settings, time_of, Migration, Report};
+use crate::{Migration, Report, events, now, schedules, settings, time_of};
 
 /// The time from the end of an export until workers poll Temporal.
 const WORKERS_TIME: i64 = 30 * SECOND;

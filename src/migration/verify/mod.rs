@@ -15,8 +15,8 @@ use anyhow::Context;
 use futures::{Stream, StreamExt, TryStreamExt};
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::enums::v1::EventType;
-use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::HistoryEvent;
+use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::workflowservice::v1::DescribeNamespaceResponse;
 use statemachine::migration::fill_in;
 use statemachine::state::migration::Stage;
@@ -26,7 +26,7 @@ use super::progress::Progress;
 use super::report::{Problem, Report};
 use super::runs::{self, Described};
 use super::server::Failed;
-use super::{callbacks, durable, events, now, rfc3339, schedules, settings, time_of, to_temporal, Migration};
+use super::{Migration, callbacks, durable, events, now, rfc3339, schedules, settings, time_of, to_temporal};
 use crate::references::References;
 use crate::settings::Names;
 use crate::to_everstep::is_recovered_since_finish;
@@ -108,7 +108,9 @@ pub async fn all(migration: &Arc<Migration>, allow_uncertain: bool) -> anyhow::R
     let are_all_uncertain = report.problem_count as i64 == report.counted("uncertain");
     let otherwise = match (are_all_uncertain, allow_uncertain) {
         (false, _) => "The two sides differ in what is named above.",
-        (true, false) => "No difference was found, but what is named above is NOT verified. Look at it, and then pass --allow-uncertain.",
+        (true, false) => {
+            "No difference was found, but what is named above is NOT verified. Look at it, and then pass --allow-uncertain."
+        }
         (true, true) => "No difference was found. What is named above is not verified.",
     };
     let report = report.conclude(format!("The target has everything {covered}.{rest}"), format!("{otherwise}{rest}"));

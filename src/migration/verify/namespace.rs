@@ -6,11 +6,11 @@ use proto::everstep::deployment::v1::Import;
 use proto::temporal::api::deployment::v1::RoutingConfig;
 use proto::temporal::api::schedule::v1::schedule_action::Action;
 
-use super::{retention, Phase, DELETED};
+use super::{DELETED, Phase, retention};
 use crate::report::{Problem, Report};
-use crate::schedules::{self, backfill, given_up, Schedule};
+use crate::schedules::{self, Schedule, backfill, given_up};
 use crate::settings::{self, Names};
-use crate::{endpoints, fence, owner, time_of, to_temporal, uncertain, Migration, Server};
+use crate::{Migration, Server, endpoints, fence, owner, time_of, to_temporal, uncertain};
 
 /// Reports a source that is closed before the end of `finish`, or open after the hand-over.
 pub async fn check_owner(migration: &Migration, phase: Phase, report: &mut Report) -> anyhow::Result<()> {
@@ -99,11 +99,7 @@ pub async fn compare(
     }
     for queue in settings::queues_with_other_limits(migration, met, report).await? {
         let problem = Problem::new("task queue", &queue, "the target has other limits or weights than the source");
-        if phase == Phase::Copying {
-            report.problem(problem)
-        } else {
-            report.uncertain(problem)
-        }
+        if phase == Phase::Copying { report.problem(problem) } else { report.uncertain(problem) }
     }
     Ok(())
 }

@@ -2,13 +2,13 @@
 
 use futures::TryStreamExt;
 use proto::everstep::migration::v1::standalone_ref::Kind;
-use proto::everstep::migration::v1::{standalone::Kind as Rows, StandaloneRef};
+use proto::everstep::migration::v1::{StandaloneRef, standalone::Kind as Rows};
 use statemachine::migration::standalone::identify;
 
-use super::{has_expired, timeouts, Phase, Verdict, DELETED, OWED_CALLBACK};
+use super::{DELETED, OWED_CALLBACK, Phase, Verdict, has_expired, timeouts};
 use crate::server::Failed;
 use crate::settings::Names;
-use crate::{callbacks, rfc3339, standalone, Migration, Report};
+use crate::{Migration, Report, callbacks, rfc3339, standalone};
 
 pub async fn compare(
     migration: &Migration,

@@ -2,15 +2,15 @@
 
 use std::collections::HashSet;
 
-use proto::everstep::migration::v1::{standalone::Kind as Rows, Standalone};
+use proto::everstep::migration::v1::{Standalone, standalone::Kind as Rows};
 use proto::temporal::api::enums::v1::{ActivityExecutionStatus, EventType};
-use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::HistoryEvent;
+use proto::temporal::api::history::v1::history_event::Attributes;
 
-use super::{is_late, Phase, Verdict};
+use super::{Phase, Verdict, is_late};
 use crate::attempts::{self, Latest};
 use crate::runs::Described;
-use crate::{events, outage, parse_rfc3339, time_of, Migration};
+use crate::{Migration, events, outage, parse_rfc3339, time_of};
 
 const LOST_IN_PAUSE: &str = "has timed out at the source during the pause";
 const LOST_RESULT: &str = "was running at the hand-over, and has timed out at the target; it may have done its work";
@@ -19,8 +19,7 @@ const RETRIED: &str =
     "the target retries an attempt that may have been running at the hand-over, and may have done its work";
 const ABANDONED: &str = "an attempt was running at the hand-over, and the target does not show how it has ended";
 const NEAR_TIMEOUT: &str = "a timeout has passed close to the hand-over, perhaps for lack of workers";
-const LOST_TASK: &str =
-    "a workflow task has timed out or failed again close to the hand-over, so local activities that it has run may run again";
+const LOST_TASK: &str = "a workflow task has timed out or failed again close to the hand-over, so local activities that it has run may run again";
 const UNKNOWN_USE: &str =
     "an activity has timed out at the source since the hand-over, so a late heartbeat or failure there no longer shows";
 /// For so long before and after the last `finish` began, workers may have been stopped for the move.

@@ -6,9 +6,9 @@ use proto::temporal::api::history::v1::HistoryEvent;
 use proto::temporal::api::workflow::v1::PendingActivityInfo;
 use statemachine::time::nanos_or_zero;
 
-use super::{is_late, Phase};
+use super::{Phase, is_late};
 use crate::runs::Described;
-use crate::{attempts, time_of, Migration};
+use crate::{Migration, attempts, time_of};
 
 /// Names a task that a worker has had since the hand-over. A running workflow task also hides new signals.
 pub fn late_task(

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use anyhow::{ensure, Context};
+use anyhow::{Context, ensure};
 use everstep_base::config::Config;
 use everstep_base::listener::Listener;
 use everstep_cluster::lifecycle::{self, InitCall, LifecycleService, Neighbours, Phase};
@@ -20,8 +20,8 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use super::Start;
-use crate::certificates::Certificates;
 use crate::STOP_TIMEOUT;
+use crate::certificates::Certificates;
 
 const CONNECTIONS_MAX: usize = 256;
 const RETRY_DELAY: Duration = Duration::from_millis(500);

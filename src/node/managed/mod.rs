@@ -14,9 +14,9 @@ use std::time::Duration;
 use anyhow::{anyhow, bail, ensure};
 use everstep_base::boxed;
 use everstep_base::config::Config;
+use everstep_cluster::Bootstrap;
 use everstep_cluster::lifecycle::{self, Neighbours, Phase};
 use everstep_cluster::tasks::Fatal;
-use everstep_cluster::Bootstrap;
 use everstep_raft::Origin;
 use everstep_storage::identity;
 use proto::everstep::lifecycle::v1::InitRequest;
@@ -25,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::probe::Readiness;
 use super::certificates::Certificates;
-use super::{name_removal, plan, Node, Removed};
+use super::{Node, Removed, name_removal, plan};
 
 #[derive(Default)]
 pub struct Options {

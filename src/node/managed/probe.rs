@@ -9,10 +9,10 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use everstep_base::listener::Listener;
 use everstep_base::telemetry::exporter;
-use everstep_cluster::{Server, Target, SYSTEM_SHARD};
+use everstep_cluster::{SYSTEM_SHARD, Server, Target};
 use futures::future::select_ok;
 use tokio::sync::watch;
-use tokio::time::{sleep, sleep_until, Instant};
+use tokio::time::{Instant, sleep, sleep_until};
 
 const CONNECTIONS_MAX: usize = 32;
 const VOTERS_INTERVAL: Duration = Duration::from_millis(200);

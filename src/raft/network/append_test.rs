@@ -18,7 +18,7 @@ use super::connection::Connection;
 use super::control::Control;
 use crate::storage::LogId;
 use crate::types::TypeConfig;
-use crate::{codec, Identity, PeerDirectory};
+use crate::{Identity, PeerDirectory, codec};
 
 const SHARD: u32 = 0;
 /// A timeout longer than any response takes on a busy machine.

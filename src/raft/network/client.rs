@@ -23,7 +23,7 @@ use super::super::types::{RaftLogId, RaftVote, TypeConfig};
 use super::append::{self, request_to_peer, result_from_peer};
 use super::control::Failure;
 use super::lost_entries::{self, check_acknowledged};
-use super::{snapshot, Peer, Peers, Recipients};
+use super::{Peer, Peers, Recipients, snapshot};
 use crate::storage::{Checkpoint, LogStore};
 
 type C = TypeConfig;

@@ -1,14 +1,14 @@
 //! One connection to one peer, opened when first needed and replaced when it breaks.
 
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use everstep_base::transport::{self, Settings};
 use parking_lot::Mutex;
 use proto::everstep::peer::v1::raft_client::RaftClient;
-use tonic::transport::Channel;
 use tonic::Request;
+use tonic::transport::Channel;
 
 use super::super::{Identity, PeerDirectory};
 use super::MESSAGE_BYTES_MAX;

@@ -2,12 +2,12 @@
 //! stream. Responses may arrive in any order and are matched to their requests by id.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use proto::everstep::peer::v1::{control_reply, control_request, ControlReply, ControlRequest};
+use proto::everstep::peer::v1::{ControlReply, ControlRequest, control_reply, control_request};
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::{CancellationToken, DropGuard};

@@ -5,13 +5,13 @@ use std::time::{Duration, Instant};
 
 use everstep_base::rate_limit::Pacer;
 use parking_lot::Mutex;
-use proto::everstep::peer::v1::{snapshot_chunk, SnapshotChunk, SnapshotHeader};
+use proto::everstep::peer::v1::{SnapshotChunk, SnapshotHeader, snapshot_chunk};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::super::types::RaftVote;
 use super::super::{codec, metric};
-use crate::storage::{blocking, Checkpoint, SnapshotReader, StoreError};
+use crate::storage::{Checkpoint, SnapshotReader, StoreError, blocking};
 
 const CHUNK_BYTES: usize = 1 << 20;
 const QUEUE_MAX: usize = 4;

@@ -10,10 +10,10 @@ use std::collections::BTreeSet;
 use proto::everstep::batch::v1::Target;
 use proto::temporal::api::enums::v1::WorkflowExecutionStatus as Status;
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
-use statemachine::workflow::run::{find, Run};
-use statemachine::{state, tables, Fault, Kv};
+use statemachine::workflow::run::{Run, find};
+use statemachine::{Fault, Kv, state, tables};
 
-use crate::query::{Query, Record, DIVISION};
+use crate::query::{DIVISION, Query, Record};
 
 /// Returns the query for the runs that were open at `until`, and have closed in a way that allows a next run. It names
 /// the namespace division so that it hides no run; the job's own query decides about that.

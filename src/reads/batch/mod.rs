@@ -11,15 +11,15 @@ use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::workflowservice::v1::start_batch_operation_request::Operation;
 use statemachine::op::Op;
 use statemachine::workflow::run;
-use statemachine::{standalone, tables, Fault, Kv, Reject};
+use statemachine::{Fault, Kv, Reject, standalone, tables};
 
-use crate::page::{merge_pages, PageRequest};
+use crate::page::{PageRequest, merge_pages};
 use crate::query::Query;
 use crate::requests::{
-    open, required, Cost, CountTargets, FindTargets, FindUnreachedRun, FoundJob, GetJob, InTime, ListKind, Listed,
-    PlanReset, Read, ResolveTarget, Search, Total,
+    Cost, CountTargets, FindTargets, FindUnreachedRun, FoundJob, GetJob, InTime, ListKind, Listed, PlanReset, Read,
+    ResolveTarget, Search, Total, open, required,
 };
-use crate::{count, visibility, Decided};
+use crate::{Decided, count, visibility};
 
 impl Read for GetJob {
     type Output = FoundJob;

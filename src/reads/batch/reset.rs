@@ -2,15 +2,15 @@
 
 use proto::everstep::batch::v1::{Start, Target};
 use proto::temporal::api::batch::v1::BatchOperationReset;
-use proto::temporal::api::common::v1::{reset_options, WorkflowExecution};
+use proto::temporal::api::common::v1::{WorkflowExecution, reset_options};
 use proto::temporal::api::enums::v1::{EventType, ResetType};
 use proto::temporal::api::workflowservice::v1::ResetWorkflowExecutionRequest;
-use statemachine::op::op::Kind;
 use statemachine::op::ResetWorkflow;
+use statemachine::op::op::Kind;
 use statemachine::reject::Decided;
 use statemachine::time::nanos_of_timestamp;
 use statemachine::workflow::run::{self, Run};
-use statemachine::{tables, Kv, Reject};
+use statemachine::{Kv, Reject, tables};
 
 /// Number of history batches read at a time.
 const BATCHES_PAGE: usize = 100;

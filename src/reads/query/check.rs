@@ -10,10 +10,10 @@ use statemachine::rfc3339;
 use statemachine::tables::List;
 
 use super::ast::{Expr, Is, Operator};
-use super::filter::{words, Comparison, Field, Filter, System};
+use super::filter::{Comparison, Field, Filter, System, words};
 use super::literal::{duration_nanos, status};
-use super::{now, Invalid};
-use crate::search_attributes::{custom_kind, predefined_kind, type_name, Value, RESERVED_PREFIX};
+use super::{Invalid, now};
+use crate::search_attributes::{RESERVED_PREFIX, Value, custom_kind, predefined_kind, type_name};
 
 type Checked<T> = Result<T, Invalid>;
 
@@ -257,11 +257,7 @@ impl Operation {
 }
 
 fn negated_if(negated: bool, filter: Filter) -> Filter {
-    if negated {
-        Filter::Not(Box::new(filter))
-    } else {
-        filter
-    }
+    if negated { Filter::Not(Box::new(filter)) } else { filter }
 }
 
 /// Resolves an attribute name: first a custom attribute, then the name as written, with and without Temporal's prefix.

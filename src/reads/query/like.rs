@@ -10,11 +10,7 @@ const PATTERN_BYTES_MAX: usize = 1000;
 pub struct Pattern(Vec<Vec<Option<char>>>);
 
 fn lower(letter: char) -> char {
-    if letter == 'ς' {
-        'σ'
-    } else {
-        letter.to_lowercase().next().unwrap_or(letter)
-    }
+    if letter == 'ς' { 'σ' } else { letter.to_lowercase().next().unwrap_or(letter) }
 }
 
 impl Pattern {

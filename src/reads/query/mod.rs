@@ -28,12 +28,12 @@ use std::fmt;
 
 pub use check::DIVISION;
 use everstep_base::clock;
-pub use filter::{has_part, Comparison, Field, Filter, System};
+pub use filter::{Comparison, Field, Filter, System, has_part};
 use proto::temporal::api::enums::v1::IndexedValueType;
 pub use record::Record;
 pub use span::{Span, Times};
-use statemachine::tables::List;
 use statemachine::Reject;
+use statemachine::tables::List;
 pub use workers::WorkerQuery;
 
 /// Maximum length of a query.

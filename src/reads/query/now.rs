@@ -1,9 +1,9 @@
 //! Evaluates the times `NOW()` and `NOW() ± duration`. The messages are those of Temporal 1.33
 //! (common/persistence/visibility/store/query/converter.go, evalDatetimeExpr).
 
+use super::Invalid;
 use super::ast::Expr;
 use super::literal::duration_nanos;
-use super::Invalid;
 
 /// Returns the time that a function call or an arithmetic expression stands for, in nanoseconds.
 pub(super) fn evaluate(expr: &Expr, now: i64) -> Result<i64, Invalid> {
@@ -11,7 +11,7 @@ pub(super) fn evaluate(expr: &Expr, now: i64) -> Result<i64, Invalid> {
         || Invalid::unsupported(format!("expression \"{expr}\", only NOW() and NOW() +/- 'duration' are supported"));
     let (operator, function, offset) = match expr {
         Expr::Function { name, arguments } if name.eq_ignore_ascii_case("now") && arguments.is_empty() => {
-            return Ok(now)
+            return Ok(now);
         }
         Expr::Function { .. } => return Err(Invalid::unsupported(format!("function \"{expr}\""))),
         Expr::Binary { operator, operands } => match operands.as_slice() {

@@ -69,19 +69,11 @@ impl Parser<'_> {
     }
 
     fn expect(&mut self, word: Word) -> Parsed<()> {
-        if self.next_if_word(word) {
-            Ok(())
-        } else {
-            Err(self.unexpected_token())
-        }
+        if self.next_if_word(word) { Ok(()) } else { Err(self.unexpected_token()) }
     }
 
     fn expect_symbol(&mut self, symbol: &'static str) -> Parsed<()> {
-        if self.next_if_symbol(symbol) {
-            Ok(())
-        } else {
-            Err(self.unexpected_token())
-        }
+        if self.next_if_symbol(symbol) { Ok(()) } else { Err(self.unexpected_token()) }
     }
 
     /// Builds the error for an unexpected token.
@@ -347,11 +339,7 @@ impl Parser<'_> {
 }
 
 fn flat(mut items: Vec<Expr>, chain: fn(Vec<Expr>) -> Expr) -> Expr {
-    if items.len() == 1 {
-        items.swap_remove(0)
-    } else {
-        chain(items)
-    }
+    if items.len() == 1 { items.swap_remove(0) } else { chain(items) }
 }
 
 /// Applies a unary operator. A sign before a number becomes part of the number.

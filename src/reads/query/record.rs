@@ -7,7 +7,7 @@ use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use statemachine::time::{nanos_of, nanos_of_timestamp};
 
 use super::filter::{Field, System};
-use crate::search_attributes::{decode, Value};
+use crate::search_attributes::{Value, decode};
 
 /// Visibility record of a run.
 #[derive(Clone, Copy)]

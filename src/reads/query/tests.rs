@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use proto::temporal::api::common::v1::{Payload, SearchAttributes, WorkflowExecution, WorkflowType};
 use proto::temporal::api::enums::v1::{IndexedValueType as Kind, WorkflowExecutionStatus as Status};
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
-use statemachine::time::{nanos_of_timestamp, timestamp, SECOND};
+use statemachine::time::{SECOND, nanos_of_timestamp, timestamp};
 
 use super::*;
 

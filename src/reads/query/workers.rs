@@ -4,7 +4,7 @@
 use proto::temporal::api::enums::v1::WorkerStatus;
 use proto::temporal::api::worker::v1::WorkerHeartbeat;
 use statemachine::time::nanos_of_timestamp;
-use statemachine::{rfc3339, Reject};
+use statemachine::{Reject, rfc3339};
 
 use super::ast::{Expr, Is, Operator};
 use super::parser;

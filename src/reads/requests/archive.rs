@@ -3,16 +3,16 @@
 use std::collections::BTreeSet;
 
 use prost::bytes::Bytes;
-use statemachine::archive::{file_of, Backlog, File, FileId, Stub};
-use statemachine::tables::{self, prefix_end, StubKey, Table, WaitingKey};
 use statemachine::Kv;
+use statemachine::archive::{Backlog, File, FileId, Stub, file_of};
+use statemachine::tables::{self, StubKey, Table, WaitingKey, prefix_end};
 
 use super::{
     ArchiveFiles, Cost, CountStubs, CountWaiting, ErasedRuns, FindStubs, FoundStub, GetStub, InTime, ListArchiveFiles,
     ListErased, ListedStub, Read, Search, StubCount, StubPage,
 };
-use crate::page::out_of_time;
 use crate::Decided;
+use crate::page::out_of_time;
 
 /// Maximum number of files that are named for one workflow.
 const FILES_MAX: usize = 10_000;

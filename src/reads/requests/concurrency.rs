@@ -1,13 +1,13 @@
 //! Reads of the tasks that hold or await a place under a concurrency limit.
 
 use everstep_base::blocking;
-use statemachine::concurrency::{self, lane, queue_key, DescribeConcurrencyResponse, Execution, Usage};
+use statemachine::concurrency::{self, DescribeConcurrencyResponse, Execution, Usage, lane, queue_key};
 use statemachine::tables::{self, ReadyKey, RunKey};
 use statemachine::{Fault, Kv, QueueKey};
 
 use super::{
-    required, Cost, CountRunning, FindHolders, HeadTask, InTime, LimitedQueue, Read, Running, RunningByQueue, Search,
-    ShardFence,
+    Cost, CountRunning, FindHolders, HeadTask, InTime, LimitedQueue, Read, Running, RunningByQueue, Search, ShardFence,
+    required,
 };
 use crate::Decided;
 

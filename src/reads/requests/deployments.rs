@@ -7,8 +7,8 @@ use statemachine::tables::{self, List, VisibleKey};
 use statemachine::{Kv, QueueKey, TaskType};
 
 use super::{
-    required, Cost, CountOtherRoutings, CountShardsWithPinned, CountUnregistered, FindPinningSchedules, InTime,
-    PinningSchedules, Read, Search, Total,
+    Cost, CountOtherRoutings, CountShardsWithPinned, CountUnregistered, FindPinningSchedules, InTime, PinningSchedules,
+    Read, Search, Total, required,
 };
 use crate::Decided;
 

@@ -6,15 +6,15 @@ use proto::everstep::migration_service::v1::GetStandaloneResponse;
 use proto::temporal::api::workflowservice::v1 as service;
 use statemachine::nexus::operation;
 use statemachine::nexus::standalone::Execution;
-use statemachine::schedule::{spec, Schedule};
+use statemachine::schedule::{Schedule, spec};
 use statemachine::time_zones::Rules;
-use statemachine::{migration, tables, Kv};
+use statemachine::{Kv, migration, tables};
 
 use super::{
-    required, CheckTimeZone, Checked, Cost, DescribeActivity, DescribeOperation, DescribeSchedule, FoundSchedule,
-    GetActivityOutcome, GetMatchingTimes, GetOperationOutcome, GetSchedule, GetStandalone, InTime, Read,
+    CheckTimeZone, Checked, Cost, DescribeActivity, DescribeOperation, DescribeSchedule, FoundSchedule,
+    GetActivityOutcome, GetMatchingTimes, GetOperationOutcome, GetSchedule, GetStandalone, InTime, Read, required,
 };
-use crate::{activities, nexus, schedules, Decided};
+use crate::{Decided, activities, nexus, schedules};
 
 impl Read for DescribeActivity {
     type Output = service::DescribeActivityExecutionResponse;

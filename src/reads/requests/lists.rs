@@ -7,13 +7,13 @@ use statemachine::{Kv, Reject};
 
 use super::list_page::Filter;
 use super::{
-    open, required, Cost, CountMatches, CountStoredBytes, CountTrend, InTime, ListPage, Listed, Read, Search,
-    StatusCounts, Total, TrendCounts,
+    Cost, CountMatches, CountStoredBytes, CountTrend, InTime, ListPage, Listed, Read, Search, StatusCounts, Total,
+    TrendCounts, open, required,
 };
-use crate::page::{merge_pages, PageRequest};
+use crate::page::{PageRequest, merge_pages};
 use crate::query::Query;
-use crate::trend::{Trend, PERIODS};
-use crate::{count, schedules, usage, visibility, Decided};
+use crate::trend::{PERIODS, Trend};
+use crate::{Decided, count, schedules, usage, visibility};
 
 /// Time limit for scanning a namespace's runs for the web UI. Runs not reached by then are left out, and the result is
 /// marked as incomplete.

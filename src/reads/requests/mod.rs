@@ -11,10 +11,10 @@ mod stuck;
 mod workflows;
 
 use prost::bytes::Bytes;
-pub use proto::everstep::read::v1::*;
 use proto::Message;
+pub use proto::everstep::read::v1::*;
 use statemachine::tables::List;
-use statemachine::{state, Fault, Kv};
+use statemachine::{Fault, Kv, state};
 
 use crate::Decided;
 

@@ -4,7 +4,7 @@ use proto::Message;
 use statemachine::reject::Decided;
 use statemachine::settings::CLUSTER;
 use statemachine::tables::{self, List, VisibleKey};
-use statemachine::{state, Kv};
+use statemachine::{Kv, state};
 
 use super::{Cost, CountOverLimits, GetLimitsVersion, InTime, OverLimits, Read, Search, Total};
 use crate::page::out_of_time;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use proto::everstep::time_zones::v1::Op as Database;
 use statemachine::tables::{self, ReadyKey};
-use statemachine::{time_zones, Kv};
+use statemachine::{Kv, time_zones};
 
 use super::{
     Backlogs, Cost, CountBacklogs, GetOutbox, GetQuarantines, GetShard, GetTimeZones, InTime, ListQuarantines,

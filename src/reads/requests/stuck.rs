@@ -5,10 +5,10 @@ use statemachine::{Kv, TaskType};
 use super::lists::share;
 use super::stuck_group::Cause;
 use super::stuck_run::Failure;
-use super::{open, Cost, FindStuckRuns, InTime, Read, Search, StuckGroup, StuckGroups, StuckRun};
+use super::{Cost, FindStuckRuns, InTime, Read, Search, StuckGroup, StuckGroups, StuckRun, open};
+use crate::Decided;
 use crate::attention::{self, Attention, Group, Reason};
 use crate::pending::FailureMessage;
-use crate::Decided;
 
 impl Read for FindStuckRuns {
     type Output = StuckGroups;

@@ -9,15 +9,15 @@ use proto::temporal::api::workflowservice::v1::DescribeWorkflowExecutionResponse
 use statemachine::deployment::route;
 use statemachine::time::SECOND;
 use statemachine::update::outcome::{self, Progress};
-use statemachine::{migration, tables, Kv};
+use statemachine::{Kv, migration, tables};
 
 use super::{
-    required, Cost, DescribeRun, FoundCurrent, FoundRun, GetCopies, GetCurrent, GetHistory, GetHistorySize, GetPending,
-    GetRun, GetTaskHistory, GetUpdate, GetUpdateLink, HistoryPage, InTime, Pending, Read, Total, UpdateProgress,
+    Cost, DescribeRun, FoundCurrent, FoundRun, GetCopies, GetCurrent, GetHistory, GetHistorySize, GetPending, GetRun,
+    GetTaskHistory, GetUpdate, GetUpdateLink, HistoryPage, InTime, Pending, Read, Total, UpdateProgress, required,
 };
 use crate::describe::{self, resolve};
 use crate::history::{self, Step};
-use crate::{pending, Decided};
+use crate::{Decided, pending};
 
 /// The events of a run younger than this are assumed to be still in memory, so reading them does not block on the disk.
 const WRITTEN_LATELY: i64 = 60 * SECOND;

@@ -7,20 +7,20 @@
 use std::collections::BTreeMap;
 
 use chrono::DateTime;
+use proto::Message;
 use proto::temporal::api::common::v1::{Memo, SearchAttributes};
 use proto::temporal::api::enums::v1::IndexedValueType as Kind;
 use proto::temporal::api::schedule::v1::{ScheduleListEntry, ScheduleListInfo, ScheduleSpec};
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
-use proto::Message;
 use statemachine::reject::Decided;
-use statemachine::schedule::{payload, upcoming, Schedule, PAUSED};
+use statemachine::schedule::{PAUSED, Schedule, payload, upcoming};
 use statemachine::tables::{List, RunKey};
 use statemachine::time::timestamp;
-use statemachine::{state, Fault, Kv, Reject};
+use statemachine::{Fault, Kv, Reject, state};
 
-use super::{recent_actions, running, LISTED_MAX};
+use super::{LISTED_MAX, recent_actions, running};
 use crate::count::count_of;
-use crate::page::{out_of_time, Page, PageRequest, PAGE_BYTES_MAX};
+use crate::page::{PAGE_BYTES_MAX, Page, PageRequest, out_of_time};
 use crate::query::{Field, Filter, Query, Record};
 use crate::requests::{Entry, Listed};
 use crate::search_attributes::predefined_kind;

@@ -3,16 +3,16 @@
 mod list;
 
 pub use list::Search;
+use proto::Message;
 use proto::everstep::schedule::v1::Action;
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::schedule::v1::{ScheduleActionResult, ScheduleInfo, ScheduleSpec};
 use proto::temporal::api::workflowservice::v1::{
     DescribeScheduleResponse, ListScheduleMatchingTimesRequest, ListScheduleMatchingTimesResponse,
 };
-use proto::Message;
-use statemachine::reject::{code, Decided, Stop};
+use statemachine::reject::{Decided, Stop, code};
 use statemachine::schedule::spec::{self, Next, Times};
-use statemachine::schedule::{is_open, is_starting, upcoming, Schedule, RECENT_MAX};
+use statemachine::schedule::{RECENT_MAX, Schedule, is_open, is_starting, upcoming};
 use statemachine::time::{nanos_of_timestamp, timestamp, timestamp_if_set};
 use statemachine::time_zones::Rules;
 use statemachine::{Fault, Format, Kv, Reject};

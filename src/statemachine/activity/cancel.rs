@@ -16,10 +16,10 @@ use super::texts;
 use super::transitions::{self, is_started};
 use crate::reject::Decided;
 use crate::state::Activity;
-use crate::workflow::commands::{missing_attributes, Refused};
-use crate::workflow::run::Extras;
 use crate::workflow::Run;
-use crate::{tables, Context, Effect, Rule};
+use crate::workflow::commands::{Refused, missing_attributes};
+use crate::workflow::run::Extras;
+use crate::{Context, Effect, Rule, tables};
 
 /// Requests the cancellation. Returns `true` if it closed an activity that had not started.
 pub fn decide(

@@ -3,8 +3,8 @@
 use prost_types::Duration;
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::workflowservice::v1::{
-    pause_activity_request, reset_activity_request, unpause_activity_request, ResetActivityRequest,
-    UnpauseActivityRequest,
+    ResetActivityRequest, UnpauseActivityRequest, pause_activity_request, reset_activity_request,
+    unpause_activity_request,
 };
 pub use update_options::decide as update_options;
 pub use update_options::{
@@ -14,12 +14,12 @@ pub use update_options::{
 use super::owner::Owner;
 use super::transitions::{self, is_started};
 use super::{deadlines, texts, update_options};
-use crate::op::{answer, Done, NamespaceMetadata};
+use crate::op::{Done, NamespaceMetadata, answer};
 use crate::reject::Decided;
 use crate::state::{Activity, PauseInfo};
 use crate::time::nanos_or_zero;
-use crate::workflow::{pause_info, Run};
-use crate::{checked, tables, Context, Reject, Rule};
+use crate::workflow::{Run, pause_info};
+use crate::{Context, Reject, Rule, checked, tables};
 
 /// The activities of a run that an operation applies to.
 #[derive(Debug, Clone, Copy)]

@@ -15,7 +15,7 @@ use crate::reject::Decided;
 use crate::state::Activity;
 use crate::tables::{self, DeadlineKey, DeadlineKind};
 use crate::workflow::Run;
-use crate::{retry_policy, Context, Ending, Rule};
+use crate::{Context, Ending, Rule, retry_policy};
 
 /// What happens at an activity's next due time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -7,7 +7,7 @@ use proto::temporal::api::history::v1::{ActivityTaskScheduledEventAttributes, Hi
 use crate::state::Activity;
 use crate::time::{nanos_of_timestamp, nanos_or_zero};
 use crate::workflow::Run;
-use crate::{retry_policy, tables, Fault, Txn};
+use crate::{Fault, Txn, retry_policy, tables};
 
 pub fn apply(txn: &mut Txn<'_>, run: &mut Run, event: &HistoryEvent) -> Result<(), Fault> {
     use Attributes as A;

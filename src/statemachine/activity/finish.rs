@@ -1,15 +1,15 @@
 //! Ends an activity attempt with the worker's response: completed, failed or canceled.
 
-use proto::temporal::api::failure::v1::Failure;
 use proto::Message;
+use proto::temporal::api::failure::v1::Failure;
 
 use super::owner::{End, Owner};
 use super::transitions::{self, is_started};
 use super::{heartbeat, lookup, texts};
-use crate::op::{answer, Done, FailActivityAnswer};
+use crate::op::{Done, FailActivityAnswer, answer};
 use crate::reject::Decided;
 use crate::state::Activity;
-use crate::{checked, failure, Context, Ending, Rule};
+use crate::{Context, Ending, Rule, checked, failure};
 
 const DONE: Decided<answer::Kind> = Ok(answer::Kind::Done(Done {}));
 

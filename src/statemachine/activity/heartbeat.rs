@@ -1,15 +1,15 @@
 //! Activity heartbeats. A heartbeat writes no event and changes only the activity's row.
 
-use proto::temporal::api::common::v1::Payloads;
 use proto::Message;
+use proto::temporal::api::common::v1::Payloads;
 
 use super::finish::fail_too_large;
 use super::owner::Owner;
 use super::{lookup, texts};
-use crate::op::{answer, HeartbeatAnswer};
+use crate::op::{HeartbeatAnswer, answer};
 use crate::reject::Decided;
 use crate::state::Activity;
-use crate::{checked, Context, Rule};
+use crate::{Context, Rule, checked};
 
 pub fn decide(ctx: &mut Context<'_, '_>, op: checked::HeartbeatActivity<'_>) -> Decided<answer::Kind> {
     let run = lookup::run(ctx, op.task)?;

@@ -13,8 +13,8 @@ use crate::op::TaskRef;
 use crate::reject::{Decided, Stop};
 use crate::state::Activity;
 use crate::workflow::run::Extras;
-use crate::workflow::{close, pause_info, task, Run};
-use crate::{tables, Context, Reject, Txn};
+use crate::workflow::{Run, close, pause_info, task};
+use crate::{Context, Reject, Txn, tables};
 
 impl Owner for Run {
     fn metadata(&self) -> Metadata<'_> {

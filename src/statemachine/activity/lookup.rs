@@ -2,11 +2,11 @@
 
 use super::owner::Owner;
 use super::transitions::is_started;
+use crate::Context;
 use crate::op::TaskRef;
 use crate::reject::Decided;
 use crate::state::Activity;
 use crate::workflow::Run;
-use crate::Context;
 
 /// Loads the run of a task reference, open or closed.
 pub fn run(ctx: &Context<'_, '_>, task: &TaskRef) -> Decided<Run> {

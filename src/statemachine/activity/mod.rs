@@ -41,7 +41,7 @@ mod tests;
 use crate::reject::Decided;
 use crate::state::Activity;
 use crate::workflow::Run;
-use crate::{tables, task_queue, Context};
+use crate::{Context, tables, task_queue};
 
 /// The worker that is completing a workflow task, and can receive that task's activities in the response (eager
 /// execution).

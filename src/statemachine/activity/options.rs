@@ -5,9 +5,9 @@ use proto::temporal::api::common::v1::Priority;
 use proto::temporal::api::enums::v1::TaskQueueKind;
 use proto::temporal::api::taskqueue::v1::TaskQueue;
 
-use crate::time::{nanos_or_zero, TIMEOUT_MAX};
-use crate::workflow::commands::ID_LENGTH_MAX;
+use crate::time::{TIMEOUT_MAX, nanos_or_zero};
 use crate::workflow::Run;
+use crate::workflow::commands::ID_LENGTH_MAX;
 use crate::{Context, Rule};
 
 const FAIRNESS_KEY_LENGTH_MAX: usize = 64;

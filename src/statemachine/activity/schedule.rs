@@ -1,21 +1,21 @@
 //! The command that schedules an activity.
 
+use proto::Message;
 use proto::temporal::api::command::v1::ScheduleActivityTaskCommandAttributes;
 use proto::temporal::api::enums::v1::WorkflowTaskFailedCause as Cause;
-use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::ActivityTaskScheduledEventAttributes;
-use proto::Message;
+use proto::temporal::api::history::v1::history_event::Attributes;
 
 use super::options::{self, Timeouts};
 use super::owner::Owner;
-use super::{cancel, start, texts, transitions, EagerTarget};
+use super::{EagerTarget, cancel, start, texts, transitions};
 use crate::op::ReservationAnswer;
 use crate::state::Activity;
 use crate::time::duration;
-use crate::workflow::commands::{missing_attributes, Refused};
-use crate::workflow::run::Extras;
 use crate::workflow::Run;
-use crate::{concurrency, op, retry_policy, tables, task_queue, Context, Fault};
+use crate::workflow::commands::{Refused, missing_attributes};
+use crate::workflow::run::Extras;
+use crate::{Context, Fault, concurrency, op, retry_policy, tables, task_queue};
 
 /// An activity that has its event, and is neither ready nor started yet.
 #[derive(Debug)]

@@ -1,20 +1,20 @@
 //! Hands the current attempt of an activity to a poller. Writes no event: the start is recorded with the closing event.
 
 use proto::temporal::api::common::v1::{WorkflowExecution, WorkflowType};
-use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::ActivityTaskScheduledEventAttributes;
+use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::workflowservice::v1::PollActivityTaskQueueResponse;
 
 use super::owner::Owner;
 use super::{cancel, options, texts, transitions};
-use crate::deployment::{route, transition, version, Version};
-use crate::op::{self, answer, TaskRef};
+use crate::deployment::{Version, route, transition, version};
+use crate::op::{self, TaskRef, answer};
 use crate::reject::Decided;
 use crate::state::Activity;
 use crate::tables::RunKey;
 use crate::time::timestamp;
 use crate::workflow::Run;
-use crate::{checked, concurrency, tables, task_queue, Context, Fault, Kv, Reject, TaskType};
+use crate::{Context, Fault, Kv, Reject, TaskType, checked, concurrency, tables, task_queue};
 
 pub fn decide(ctx: &mut Context<'_, '_>, op: checked::StartTask<'_>) -> Decided<answer::Kind> {
     let wanted = op.task;

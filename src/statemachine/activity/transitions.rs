@@ -10,7 +10,7 @@ use proto::temporal::api::failure::v1::Failure;
 use super::deadlines;
 use super::owner::Owner;
 use crate::state::Activity;
-use crate::{concurrency, failure, retry_policy, task_queue, Context, Rule};
+use crate::{Context, Rule, concurrency, failure, retry_policy, task_queue};
 
 pub fn is_started(activity: &Activity) -> bool {
     activity.started_time != 0

@@ -6,7 +6,7 @@ use proto::temporal::api::common::v1::{Priority, RetryPolicy};
 use proto::temporal::api::enums::v1::TaskQueueKind;
 use proto::temporal::api::taskqueue::v1::TaskQueue;
 use proto::temporal::api::workflowservice::v1::{
-    update_activity_options_request, UpdateActivityOptionsRequest, UpdateActivityOptionsResponse,
+    UpdateActivityOptionsRequest, UpdateActivityOptionsResponse, update_activity_options_request,
 };
 
 use super::control::{self, Target};
@@ -14,11 +14,11 @@ use super::options::{self, Timeouts};
 use super::owner::Owner;
 use super::transitions::{self, is_started};
 use super::{deadlines, texts};
-use crate::op::{answer, UpdateActivityOptionsAnswer};
+use crate::op::{UpdateActivityOptionsAnswer, answer};
 use crate::reject::Decided;
 use crate::state::{self, Activity};
 use crate::time::duration;
-use crate::{checked, retry_policy, Context, Format, Reject, Rule};
+use crate::{Context, Format, Reject, Rule, checked, retry_policy};
 
 pub fn decide(ctx: &mut Context<'_, '_>, op: checked::UpdateActivityOptions<'_>) -> Decided<answer::Kind> {
     let request = op.request;

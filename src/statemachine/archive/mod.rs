@@ -13,7 +13,7 @@ pub mod waiting;
 
 pub use proto::everstep::archive::v1::*;
 
-use crate::op::{answer, Done};
+use crate::op::{Done, answer};
 use crate::reject::Decided;
 use crate::state::NamespaceHere;
 use crate::tables::{self, StubKey};

@@ -2,12 +2,12 @@
 //!
 //! The shard remembers what was erased and pruned, because the storage may be replaced by an older copy.
 
-use super::{day_of, File, Remove, Stub};
-use crate::op::{answer, SweepAnswer};
+use super::{File, Remove, Stub, day_of};
+use crate::op::{SweepAnswer, answer};
 use crate::reject::Decided;
 use crate::state::NamespaceHere;
-use crate::tables::{self, archive_prefix, prefix_end, RunKey, StubKey, Table};
-use crate::{paging, Context};
+use crate::tables::{self, RunKey, StubKey, Table, archive_prefix, prefix_end};
+use crate::{Context, paging};
 
 pub(super) fn page(ctx: &mut Context<'_, '_>, namespace_id: &str, op: &Remove) -> Decided<answer::Kind> {
     let here = tables::namespace_here(ctx.txn, namespace_id)?;

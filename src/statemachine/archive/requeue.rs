@@ -1,11 +1,11 @@
 //! Makes the runs of a lost file wait for the archive again. Each keeps its stub until the new upload replaces it.
 
-use super::{file_of, stub_key, waiting, File, Requeue, Waiting};
-use crate::op::{answer, SweepAnswer};
+use super::{File, Requeue, Waiting, file_of, stub_key, waiting};
+use crate::op::{SweepAnswer, answer};
 use crate::reject::Decided;
 use crate::tables::{self, List, RunKey, VisibleKey};
 use crate::workflow::Run;
-use crate::{paging, quarantine, Context, Reject};
+use crate::{Context, Reject, paging, quarantine};
 
 const PAGE_RUNS_MAX: usize = 1024;
 

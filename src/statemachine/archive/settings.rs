@@ -4,10 +4,10 @@ use proto::temporal::api::enums::v1::ArchivalState;
 use proto::temporal::api::namespace::v1::NamespaceConfig;
 use proto::temporal::api::workflowservice::v1::RegisterNamespaceRequest;
 
-use super::{op, to_op, Archival, Configure, Root};
+use super::{Archival, Configure, Root, op, to_op};
 use crate::reject::Decided;
-use crate::state::migration::Stage;
 use crate::state::Namespace;
+use crate::state::migration::Stage;
 use crate::{Context, Reject, Rule};
 
 const FOLDER_BYTES_MAX: usize = 500;

@@ -1,12 +1,12 @@
 //! The wait of a closed run for the archive.
 
 use super::{Settle, Settled, Stub, Waiting};
-use crate::op::{answer, SweepAnswer};
+use crate::op::{SweepAnswer, answer};
 use crate::reject::Decided;
 use crate::state::NamespaceHere;
 use crate::tables::{self, DeadlineKey, DeadlineKind, RunKey, StubKey, VisibleKey, WaitingKey};
 use crate::workflow::Run;
-use crate::{paging, quarantine, Context, Reject, Rule};
+use crate::{Context, Reject, Rule, paging, quarantine};
 
 pub(super) fn key(run: &Run) -> WaitingKey {
     WaitingKey::new(&run.row.namespace_id, run.row.close_time, run.key)

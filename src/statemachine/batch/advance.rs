@@ -3,14 +3,14 @@
 //! Each Advance op names the job's turn that it was built for. A retry of the latest op is accepted without effect, and
 //! any other op for an old turn is ignored, so no result is counted twice after a leader change.
 
-use proto::everstep::batch::v1::{answer::Kind, Advance, Advanced, Answer, Failure, Job};
+use proto::everstep::batch::v1::{Advance, Advanced, Answer, Failure, Job, answer::Kind};
 use proto::temporal::api::enums::v1::BatchOperationState as State;
 
 use super::{close, is_running};
 use crate::op::answer;
 use crate::reject::Decided;
 use crate::tables::{self, RunKey};
-use crate::{text, Context};
+use crate::{Context, text};
 
 /// Number of failure messages that a job keeps. Older failures are only counted.
 const FAILURES_MAX: usize = 20;

@@ -10,7 +10,7 @@ use crate::migration::check::{self, require};
 use crate::migration::standalone::incomplete;
 use crate::op::NamespaceMetadata;
 use crate::reject::Decided;
-use crate::{tables, visibility, Context};
+use crate::{Context, tables, visibility};
 
 pub fn put(ctx: &mut Context<'_, '_>, namespace: &NamespaceMetadata, rows: &BatchRows) -> Decided<()> {
     let (job, request) = rows.job.as_ref().zip(rows.request.as_ref()).ok_or_else(incomplete)?;

@@ -16,7 +16,7 @@ mod start;
 mod stop;
 
 use proto::everstep::batch::v1::Advance;
-use proto::everstep::batch::v1::{op::Kind, Job, Op};
+use proto::everstep::batch::v1::{Job, Op, op::Kind};
 use proto::temporal::api::common::v1::{WorkflowExecution, WorkflowType};
 use proto::temporal::api::enums::v1::{
     BatchOperationState as State, BatchOperationType, WorkflowExecutionStatus as Status,
@@ -25,10 +25,10 @@ use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use proto::temporal::api::workflowservice::v1::start_batch_operation_request::Operation;
 
 use crate::op::answer;
-use crate::reject::{code, Decided};
+use crate::reject::{Decided, code};
 use crate::tables::{self, DeadlineKey, DeadlineKind, List, RunKey, RunningBatch, VisibleKey};
 use crate::time::{timestamp, timestamp_if_set};
-use crate::{visibility, Context, Reject};
+use crate::{Context, Reject, visibility};
 use crate::{Fault, Kv};
 
 pub fn decide(ctx: &mut Context<'_, '_>, op: &Op) -> Decided<answer::Kind> {

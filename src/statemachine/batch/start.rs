@@ -1,15 +1,15 @@
 //! Starts batch jobs. A job id cannot be reused until its job's retention has ended.
 
-use proto::everstep::batch::v1::{answer::Kind, Answer, Job, Started};
+use proto::everstep::batch::v1::{Answer, Job, Started, answer::Kind};
 use proto::temporal::api::common::v1::WorkflowType;
 use proto::temporal::api::enums::v1::BatchOperationState as State;
 use proto::temporal::api::errordetails::v1::WorkflowExecutionAlreadyStartedFailure;
 
 use super::{info, is_running, running, type_of, visible_key};
 use crate::op::answer;
-use crate::reject::{code, Decided};
+use crate::reject::{Decided, code};
 use crate::tables::{self, RunKey};
-use crate::{checked, visibility, Context, Fault, Reject};
+use crate::{Context, Fault, Reject, checked, visibility};
 
 pub fn decide(ctx: &mut Context<'_, '_>, op: checked::StartBatch<'_>) -> Decided<answer::Kind> {
     let checked::StartBatch { namespace, request, .. } = op;

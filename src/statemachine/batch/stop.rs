@@ -1,12 +1,12 @@
 //! Stops batch jobs. The leader finishes the targets that it has begun, and reports their results in a last Advance op.
 
-use proto::everstep::batch::v1::{answer::Kind, Answer, Stopped};
+use proto::everstep::batch::v1::{Answer, Stopped, answer::Kind};
 use proto::temporal::api::enums::v1::BatchOperationState as State;
 
 use super::{close, is_running};
 use crate::op::answer;
 use crate::reject::Decided;
-use crate::{checked, tables, Context, Reject};
+use crate::{Context, Reject, checked, tables};
 
 pub fn decide(ctx: &mut Context<'_, '_>, op: checked::StopBatch<'_>) -> Decided<answer::Kind> {
     let request = op.request;

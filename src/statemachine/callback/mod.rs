@@ -15,19 +15,19 @@ pub mod of_update;
 
 use std::collections::BTreeSet;
 
-use proto::temporal::api::common::v1::callback::Variant;
+use proto::Message;
 use proto::temporal::api::common::v1::Callback;
+use proto::temporal::api::common::v1::callback::Variant;
 use proto::temporal::api::enums::v1::CallbackState;
 use proto::temporal::api::failure::v1::failure::FailureInfo;
 use proto::temporal::api::failure::v1::{ApplicationFailureInfo, Failure};
-use proto::Message;
 
-use crate::op::{answer, Done, SettleCallback};
+use crate::op::{Done, SettleCallback, answer};
 use crate::reject::Decided;
 use crate::tables::{self, CallbackKey, DeadlineKey, DeadlineKind, RunKey};
 use crate::time::{HOUR, SECOND};
 use crate::workflow::Run;
-use crate::{state, text, Context, Fault, Kv, Reject, Rule, Txn};
+use crate::{Context, Fault, Kv, Reject, Rule, Txn, state, text};
 
 /// Maximum number of callbacks of a request, an update or a standalone activity. A workflow can have at least as many.
 pub const PER_RUN_MAX: usize = 32;

@@ -2,21 +2,21 @@
 //! run closes. A rejected update has none, because its caller gets the rejection as the response. An update that a reset
 //! has reapplied has its callbacks from the start, because its caller has had a response.
 
-use proto::temporal::api::common::v1::callback::Variant;
-use proto::temporal::api::common::v1::Callback;
-use proto::temporal::api::enums::v1::CallbackState;
-use proto::temporal::api::history::v1::workflow_execution_options_updated_event_attributes::WorkflowUpdateOptionsUpdate;
-use proto::temporal::api::history::v1::WorkflowExecutionOptionsUpdatedEventAttributes;
-use proto::temporal::api::update::v1::Request;
 use proto::Message;
+use proto::temporal::api::common::v1::Callback;
+use proto::temporal::api::common::v1::callback::Variant;
+use proto::temporal::api::enums::v1::CallbackState;
+use proto::temporal::api::history::v1::WorkflowExecutionOptionsUpdatedEventAttributes;
+use proto::temporal::api::history::v1::workflow_execution_options_updated_event_attributes::WorkflowUpdateOptionsUpdate;
+use proto::temporal::api::update::v1::Request;
 
-use super::{schedule, standby, PER_RUN_MAX};
+use super::{PER_RUN_MAX, schedule, standby};
 use crate::reject::Decided;
 use crate::state::update::Stage;
 use crate::state::{self, Update};
 use crate::workflow::run::Extras;
-use crate::workflow::{close, start, Run};
-use crate::{tables, Context, Reject, Rule, Txn};
+use crate::workflow::{Run, close, start};
+use crate::{Context, Reject, Rule, Txn, tables};
 
 /// Maximum number of callbacks of all updates of a run, which the entry that closes the run must read.
 const OF_UPDATES_MAX: usize = 1000;

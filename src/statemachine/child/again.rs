@@ -9,8 +9,8 @@ use super::{ask, end, start};
 use crate::op::{ChildRef, ScheduleFirstTask, Sender, StartChild};
 use crate::reject::Decided;
 use crate::state::NamespaceHere;
-use crate::workflow::{run, Run};
-use crate::{tables, Context, Rule};
+use crate::workflow::{Run, run};
+use crate::{Context, Rule, tables};
 
 /// Handles a resent `StartChild` and returns `true`, or returns `false` if the caller must treat the message as a first
 /// start. The run ids in `child` are still empty.

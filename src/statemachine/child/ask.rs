@@ -4,10 +4,10 @@
 use proto::temporal::api::enums::v1::WorkflowExecutionStatus as Status;
 
 use super::end;
-use crate::op::{op::Kind, AskChild, ChildRef, ReportChildClose, Sender};
+use crate::op::{AskChild, ChildRef, ReportChildClose, Sender, op::Kind};
 use crate::reject::Decided;
-use crate::workflow::{run, Run};
-use crate::{outbox, tables, Context, Rule};
+use crate::workflow::{Run, run};
+use crate::{Context, Rule, outbox, tables};
 
 /// Maximum number of runs with the child's workflow id that are searched for the child's chain, newest first.
 const RUNS_MAX: usize = 100;

@@ -1,21 +1,21 @@
 //! The command that starts a child (Temporal: command_attr_validator.go, validateStartChildExecutionAttributes).
 
+use proto::Message;
 use proto::temporal::api::command::v1::StartChildWorkflowExecutionCommandAttributes as Command;
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::enums::v1::{ParentClosePolicy, WorkflowIdReusePolicy, WorkflowTaskFailedCause as Cause};
-use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::StartChildWorkflowExecutionInitiatedEventAttributes as Initiated;
-use proto::Message;
+use proto::temporal::api::history::v1::history_event::Attributes;
 
 use crate::activity::options::{check_names_of_run, check_priority, refuse_internal_queue};
 use crate::op::op::Kind;
 use crate::op::{NamespaceMetadata, StartChild};
-use crate::time::{duration, nanos_or_zero, TIMEOUT_MAX};
+use crate::time::{TIMEOUT_MAX, duration, nanos_or_zero};
 use crate::visibility::attributes;
-use crate::workflow::commands::{missing_attributes, properties, Refused, Scope, ID_LENGTH_MAX};
+use crate::workflow::commands::{ID_LENGTH_MAX, Refused, Scope, missing_attributes, properties};
 use crate::workflow::run::Extras;
-use crate::workflow::{cron, start, task, Run};
-use crate::{external, outbox, retry_policy, tables, Context, Fault};
+use crate::workflow::{Run, cron, start, task};
+use crate::{Context, Fault, external, outbox, retry_policy, tables};
 
 const COMMAND: &str = "StartChildWorkflowExecutionCommand";
 

@@ -14,8 +14,8 @@ use crate::reject::Decided;
 use crate::state::Child;
 use crate::tables;
 use crate::workflow::run::{self, Extras};
-use crate::workflow::{close, request_cancel, Run};
-use crate::{external, outbox, Context, Rule};
+use crate::workflow::{Run, close, request_cancel};
+use crate::{Context, Rule, external, outbox};
 
 const REASON: &str = "by parent close policy";
 /// Maximum number of a child's earlier runs among which a reset is sought.

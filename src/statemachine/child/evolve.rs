@@ -1,11 +1,11 @@
 //! Applies child workflow events to the parent's state.
 
-use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::HistoryEvent;
+use proto::temporal::api::history::v1::history_event::Attributes;
 
 use crate::state::Child;
 use crate::workflow::Run;
-use crate::{tables, Fault, Txn};
+use crate::{Fault, Txn, tables};
 
 pub fn apply(txn: &mut Txn<'_>, run: &mut Run, event: &HistoryEvent) -> Result<(), Fault> {
     use Attributes as A;

@@ -21,12 +21,12 @@ pub mod evolve;
 pub mod report;
 pub mod start;
 
-use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::HistoryEvent;
+use proto::temporal::api::history::v1::history_event::Attributes;
 
 use crate::reject::Decided;
 use crate::workflow::Run;
-use crate::{tables, Context, Fault};
+use crate::{Context, Fault, tables};
 
 /// Returns an event from the run's stored history.
 pub(crate) fn stored_event(ctx: &Context<'_, '_>, run: &Run, event_id: i64) -> Decided<HistoryEvent> {

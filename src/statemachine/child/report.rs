@@ -11,14 +11,14 @@ use proto::temporal::api::history::v1::{
 };
 
 use super::{end, stored_attributes};
+use crate::Rule;
 use crate::op::op::Kind;
 use crate::op::{ChildRef, EndChild, ReportChildClose, ReportChildStart, ScheduleFirstTask, Sender};
 use crate::reject::Decided;
 use crate::state::Child;
 use crate::workflow::run::{self, Extras};
-use crate::workflow::{close as closing, task, Run};
-use crate::Rule;
-use crate::{outbox, tables, Context, Fault};
+use crate::workflow::{Run, close as closing, task};
+use crate::{Context, Fault, outbox, tables};
 
 /// Records that a child has started, or that it could not be started.
 pub fn start(ctx: &mut Context<'_, '_>, message: &ReportChildStart) -> Decided<()> {

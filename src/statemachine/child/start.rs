@@ -13,11 +13,11 @@ use crate::activity::options::merged_priority;
 use crate::deployment::{inherit, overrides};
 use crate::op::op::Kind;
 use crate::op::{ChildRef, ReportChildStart, ScheduleFirstTask, Sender, StartChild};
-use crate::reject::{code, Decided, Stop};
+use crate::reject::{Decided, Stop, code};
 use crate::time::{duration, nanos_or_zero};
 use crate::workflow::start::{self, Admitted, Policies};
-use crate::workflow::{run, terminate, Run};
-use crate::{checked, outbox, tables, Context, Rule};
+use crate::workflow::{Run, run, terminate};
+use crate::{Context, Rule, checked, outbox, tables};
 
 /// Creates the child and reports that to the parent, or reports why the child can't be created.
 pub fn create(ctx: &mut Context<'_, '_>, message: checked::StartChild<'_>) -> Decided<()> {

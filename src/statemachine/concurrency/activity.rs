@@ -1,13 +1,13 @@
 //! An activity's attempt holds a place from its start to its end.
 
-use super::{HeldPlace, ACTIVITIES};
+use super::{ACTIVITIES, HeldPlace};
 use crate::activity::owner::Owner;
 use crate::legacy::running_tasks;
 use crate::op::TaskRef;
 use crate::reject::Decided;
 use crate::state::Activity;
 use crate::tables::HolderKey;
-use crate::{task_queue, Context, Fault};
+use crate::{Context, Fault, task_queue};
 
 /// Returns whether only the queue's home may start its activities.
 pub fn is_limited(ctx: &Context<'_, '_>, namespace_id: &str, queue: &str) -> Result<bool, Fault> {

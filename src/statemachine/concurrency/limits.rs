@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use proto::temporal::api::taskqueue::v1::{ConcurrencyLimit, ConcurrencyLimitConfig};
 
-use super::{lane, Limit, UpdateConcurrencyRequest, ACTIVITIES};
+use super::{ACTIVITIES, Limit, UpdateConcurrencyRequest, lane};
 use crate::op::answer;
 use crate::reject::Decided;
 use crate::state::QueueConfig;

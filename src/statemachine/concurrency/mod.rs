@@ -15,7 +15,7 @@ pub mod workflow;
 
 pub use proto::everstep::concurrency::v1::*;
 
-use crate::op::{answer, Done, TaskRef};
+use crate::op::{Done, TaskRef, answer};
 use crate::reject::Decided;
 use crate::system::calls::once;
 use crate::tables::{self, HolderKey, RunKey};

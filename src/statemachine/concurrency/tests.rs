@@ -3,7 +3,7 @@
 use super::op::Kind;
 use super::*;
 use crate::testing::harness::Mode;
-use crate::testing::{script, scripts_test, Harness};
+use crate::testing::{Harness, script, scripts_test};
 
 /// The harness checks the holders after every op. Eager starts and cancel requests end differently under a limit.
 #[test]

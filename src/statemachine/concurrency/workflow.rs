@@ -3,13 +3,13 @@
 
 use proto::temporal::api::history::v1::history_event::Attributes;
 
-use super::{Fence, HeldPlace, ACTIVITIES};
+use super::{ACTIVITIES, Fence, HeldPlace};
 use crate::op::TaskRef;
 use crate::reject::Decided;
 use crate::state::Run as Row;
 use crate::tables::HolderKey;
-use crate::workflow::{close, task, Run};
-use crate::{activity, Context, Fault, Reject};
+use crate::workflow::{Run, close, task};
+use crate::{Context, Fault, Reject, activity};
 
 /// Returns the place that a run needs if its type is limited.
 pub fn place_for(run: &Row) -> HeldPlace {

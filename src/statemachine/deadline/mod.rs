@@ -5,13 +5,13 @@
 //! with an outdated stamp, because the entity has changed since the deadline was set. If rows may be left, the Tick's
 //! answer says so.
 
-use crate::op::{answer, Tick, TickAnswer};
+use crate::op::{Tick, TickAnswer, answer};
 use crate::quarantine::{self, About, Subject, SubjectKind};
 use crate::reject::Decided;
 use crate::tables::{DeadlineKey, DeadlineKind};
 use crate::time_zones::replan;
-use crate::{activity, batch, callback, namespace, nexus, paging, resync, schedule, standalone, timer, workflow};
 use crate::{Context, Fault, Kv};
+use crate::{activity, batch, callback, namespace, nexus, paging, resync, schedule, standalone, timer, workflow};
 
 /// Maximum number of rows that one Tick handles, even if it asks for more.
 const ROWS_MAX: u32 = 1024;

@@ -4,15 +4,15 @@ use proto::temporal::api::enums::v1::VersioningBehavior as Behavior;
 use proto::temporal::api::history::v1::{
     WorkflowExecutionStartedEventAttributes, WorkflowTaskCompletedEventAttributes,
 };
-use proto::temporal::api::workflow::v1::versioning_override::Override;
 use proto::temporal::api::workflow::v1::VersioningOverride;
+use proto::temporal::api::workflow::v1::versioning_override::Override;
 
 use super::version::{self, Version};
 use super::{overrides, route};
+use crate::workflow::Run;
 use crate::workflow::keywords::{keyword_list, set_keyword, set_keyword_list};
 use crate::workflow::versions::UNVERSIONED;
-use crate::workflow::Run;
-use crate::{tables, Txn};
+use crate::{Txn, tables};
 
 const BUILD_IDS: &str = "BuildIds";
 const USED_VERSIONS: &str = "TemporalUsedWorkerDeploymentVersions";

@@ -1,18 +1,18 @@
 //! Replaces a deployment with the description that another server has given, while its namespace is being imported.
 
 use prost_types::Timestamp;
+use proto::Message;
 use proto::everstep::deployment::v1::{Import, Op, Register, UpdateMetadata, Version as VersionRow};
 use proto::temporal::api::deployment::v1::worker_deployment_info::WorkerDeploymentVersionSummary;
 use proto::temporal::api::deployment::v1::{RoutingConfig, WorkerDeploymentInfo};
 use proto::temporal::api::enums::v1::WorkerDeploymentVersionStatus as Status;
-use proto::Message;
 
 use super::manage::{self, Loaded};
 use super::version::{self, Version};
 use crate::reject::Decided;
 use crate::state::migration::Stage;
 use crate::time::nanos_of_timestamp;
-use crate::{migration, tables, Context, Reject};
+use crate::{Context, Reject, migration, tables};
 
 /// Maximum size of the routing configuration, which is stored once for each task queue.
 const CONFIG_BYTES_MAX: usize = 8 << 10;

@@ -16,7 +16,7 @@ use proto::temporal::api::history::v1::WorkflowExecutionStartedEventAttributes a
 use proto::temporal::api::workflow::v1::versioning_override::Override;
 
 use super::route::{self, Routes};
-use super::{overrides, Version};
+use super::{Version, overrides};
 use crate::reject::Decided;
 use crate::state::Run as Row;
 use crate::{Context, TaskType};

@@ -1,15 +1,15 @@
 //! Creates and deletes deployments and their versions, on the system shard.
 
+use proto::Message;
 use proto::everstep::deployment::v1::{
     Answer, Create, CreateVersion, DeleteVersion, Deployment, Op, Register, Routing, SetManager, UpdateMetadata,
     Version as VersionRow,
 };
 use proto::temporal::api::enums::v1::{ResourceExhaustedCause, WorkerDeploymentVersionStatus as Status};
-use proto::Message;
 
 use super::{polled, routing, version};
-use crate::reject::{code, Decided, Limit};
-use crate::{tables, Context, Effect, QueueKey, Reject, Rule, TaskType};
+use crate::reject::{Decided, Limit, code};
+use crate::{Context, Effect, QueueKey, Reject, Rule, TaskType, tables};
 
 /// Maximum number of task queues in a deployment, counting each type of a queue. It grows with the limit of a version.
 const QUEUES_MAX: usize = 1000;

@@ -27,12 +27,12 @@ pub mod routing;
 pub mod transition;
 pub mod version;
 
-pub use manage::{deployment_not_found, is_too_many_versions, version_not_found, MORE_QUEUES_MAX};
-use proto::everstep::deployment::v1::op::Kind;
+pub use manage::{MORE_QUEUES_MAX, deployment_not_found, is_too_many_versions, version_not_found};
 use proto::everstep::deployment::v1::Op;
+use proto::everstep::deployment::v1::op::Kind;
 pub use version::Version;
 
-use crate::op::{answer, Done};
+use crate::op::{Done, answer};
 use crate::reject::Decided;
 use crate::system::calls::once;
 use crate::{Context, Reject};

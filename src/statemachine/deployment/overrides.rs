@@ -2,8 +2,8 @@
 #![expect(deprecated, reason = "clients still send and read the older form of an override")]
 
 use proto::temporal::api::enums::v1::VersioningBehavior as Behavior;
-use proto::temporal::api::workflow::v1::versioning_override::{Override, PinnedOverride, PinnedOverrideBehavior};
 use proto::temporal::api::workflow::v1::VersioningOverride;
+use proto::temporal::api::workflow::v1::versioning_override::{Override, PinnedOverride, PinnedOverrideBehavior};
 
 use super::route::Routes;
 use super::version::{self, Version};
@@ -23,13 +23,13 @@ pub fn well_formed(given: &VersioningOverride) -> Result<VersioningOverride, Rej
     let chosen = match &given.r#override {
         Some(Override::AutoUpgrade(false)) => return refuse("auto-upgrade override must be true"),
         Some(Override::Pinned(PinnedOverride { version: None, .. })) => {
-            return refuse("must provide version if override is pinned.")
+            return refuse("must provide version if override is pinned.");
         }
         Some(Override::Pinned(pinned)) if pinned.behavior() == PinnedOverrideBehavior::Unspecified => {
-            return refuse("must specify pinned override behavior if override is pinned.")
+            return refuse("must specify pinned override behavior if override is pinned.");
         }
         Some(Override::OneTime(once)) if once.target_deployment_version.is_none() => {
-            return refuse("must provide target deployment version if override is one-time.")
+            return refuse("must provide target deployment version if override is one-time.");
         }
         Some(chosen) => chosen.clone(),
         None => of_older_form(given)?,

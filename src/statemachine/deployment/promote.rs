@@ -15,10 +15,10 @@ use proto::temporal::api::deployment::v1::RoutingConfig;
 use proto::temporal::api::enums::v1::WorkerDeploymentVersionStatus as Status;
 
 use super::manage::Loaded;
-use super::version::{self, Version, UNVERSIONED};
+use super::version::{self, UNVERSIONED, Version};
 use crate::reject::Decided;
 use crate::time::timestamp;
-use crate::{tables, Context, Reject};
+use crate::{Context, Reject, tables};
 
 pub(super) fn set_current(ctx: &mut Context<'_, '_>, op: &Op, set: &SetCurrent) -> Decided<Answer> {
     let promotion = set.promotion.clone().unwrap_or_default();

@@ -2,14 +2,14 @@
 
 use proto::everstep::deployment::v1::Reroute;
 
-use super::route::{self, Routes};
 use super::Version;
+use super::route::{self, Routes};
 use crate::activity::owner::Owner;
 use crate::reject::Decided;
 use crate::standalone::{self, Execution};
 use crate::tables::RunKey;
-use crate::workflow::{run, task, Run};
-use crate::{tables, task_queue, Context, Fault, Kv, TaskType};
+use crate::workflow::{Run, run, task};
+use crate::{Context, Fault, Kv, TaskType, tables, task_queue};
 
 pub(super) fn decide(ctx: &mut Context<'_, '_>, namespace_id: &str, task: &Reroute) -> Decided<()> {
     if !misrouted(ctx.txn, &*ctx, namespace_id, task)? {

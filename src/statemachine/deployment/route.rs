@@ -3,10 +3,10 @@
 use proto::temporal::api::enums::v1::{ContinueAsNewVersioningBehavior, VersioningBehavior as Behavior};
 
 use super::routing::{QueueRouting, Target};
-use super::{overrides, Version};
+use super::{Version, overrides};
 use crate::activity::owner::Owner;
 use crate::state::{Activity, Run as Row};
-use crate::{tables, Context, Fault, Kv, QueueKey, Rule, TaskType};
+use crate::{Context, Fault, Kv, QueueKey, Rule, TaskType, tables};
 
 /// Reads the routing of task queues from a shard.
 pub trait Routes {

@@ -10,7 +10,7 @@ use super::polled;
 use super::version::{self, Version};
 use crate::reject::Decided;
 use crate::time::nanos_of_timestamp;
-use crate::{tables, Context, Effect, Fault, Kv, QueueKey, TaskType};
+use crate::{Context, Effect, Fault, Kv, QueueKey, TaskType, tables};
 
 /// Replaces a data shard's copy. A copy that has changed since the proposer read it is left alone, so a former
 /// leader's late proposal cannot bring back an older routing.

@@ -8,9 +8,9 @@ use proto::temporal::api::enums::v1::VersioningBehavior as Behavior;
 use proto::temporal::api::history::v1::DeclinedTargetVersionUpgrade;
 use proto::temporal::api::workflow::v1::DeploymentVersionTransition;
 
-use super::{evolve, route, version, Version};
+use super::{Version, evolve, route, version};
 use crate::reject::Decided;
-use crate::workflow::{task, Run};
+use crate::workflow::{Run, task};
 use crate::{Context, Rule};
 
 pub fn is_under_way(run: &Run) -> bool {

@@ -1,8 +1,9 @@
 //! The commands that signal or cancel another workflow. `control` is deprecated, but still copied to the events.
 
+use proto::Message;
 use proto::temporal::api::command::v1::{
-    command, RequestCancelExternalWorkflowExecutionCommandAttributes as CancelCommand,
-    SignalExternalWorkflowExecutionCommandAttributes as SignalCommand,
+    RequestCancelExternalWorkflowExecutionCommandAttributes as CancelCommand,
+    SignalExternalWorkflowExecutionCommandAttributes as SignalCommand, command,
 };
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::enums::v1::WorkflowTaskFailedCause as Cause;
@@ -11,17 +12,16 @@ use proto::temporal::api::history::v1::{
     RequestCancelExternalWorkflowExecutionInitiatedEventAttributes as CancelInitiated,
     SignalExternalWorkflowExecutionInitiatedEventAttributes as SignalInitiated,
 };
-use proto::Message;
 
 use super::{sender, target_namespace};
 use crate::op::op::Kind;
 use crate::op::{CancelExternal, NamespaceMetadata, SignalExternal};
 use crate::state::External;
 use crate::tables::{self, id_bytes};
-use crate::workflow::commands::{missing_attributes, Refused, Scope};
-use crate::workflow::run::Extras;
 use crate::workflow::Run;
-use crate::{outbox, Context};
+use crate::workflow::commands::{Refused, Scope, missing_attributes};
+use crate::workflow::run::Extras;
+use crate::{Context, outbox};
 
 const SIGNAL: &str = "SignalExternalWorkflowExecution";
 const CANCEL: &str = "RequestCancelExternalWorkflowExecution";

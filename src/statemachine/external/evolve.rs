@@ -1,11 +1,11 @@
 //! Applies the events of outgoing signals and cancel requests to the sending run's state.
 
-use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::HistoryEvent;
+use proto::temporal::api::history::v1::history_event::Attributes;
 
 use crate::state::External;
 use crate::workflow::Run;
-use crate::{tables, Fault, Txn};
+use crate::{Fault, Txn, tables};
 
 pub fn apply(txn: &mut Txn<'_>, run: &mut Run, event: &HistoryEvent) -> Result<(), Fault> {
     use Attributes as A;
@@ -36,7 +36,7 @@ pub fn apply(txn: &mut Txn<'_>, run: &mut Run, event: &HistoryEvent) -> Result<(
             run.row.pending_cancels -= 1;
         }
         _ => {
-            return Err(Fault::corrupt("event", format!("type {} is not about an external workflow", event.event_type)))
+            return Err(Fault::corrupt("event", format!("type {} is not about an external workflow", event.event_type)));
         }
     }
     Ok(())

@@ -18,9 +18,9 @@ use proto::temporal::api::enums::v1::WorkflowTaskFailedCause as Cause;
 
 use crate::op::{NamespaceMetadata, Sender};
 use crate::reject::Decided;
-use crate::workflow::commands::{Refused, Scope};
 use crate::workflow::Run;
-use crate::{outbox, tables, Context, Reject};
+use crate::workflow::commands::{Refused, Scope};
+use crate::{Context, Reject, outbox, tables};
 
 /// Returns the `Sender` for a message that this run sends because of the event `initiated_event_id`.
 pub fn sender(run: &Run, initiated_event_id: i64) -> Sender {

@@ -13,8 +13,8 @@ use crate::op::op::Kind;
 use crate::op::{CancelExternal, NamespaceMetadata, ReportExternal, Sender, SignalExternal};
 use crate::reject::Decided;
 use crate::workflow::run::{self, Extras};
-use crate::workflow::{close::SERVER_IDENTITY, request_cancel, retried_calls, signal as signals, task, Run};
-use crate::{checked, outbox, tables, Context, Rule};
+use crate::workflow::{Run, close::SERVER_IDENTITY, request_cancel, retried_calls, signal as signals, task};
+use crate::{Context, Rule, checked, outbox, tables};
 
 /// Maximum number of earlier runs of the target that are searched for a repeated message.
 const RUNS_SEARCHED_MAX: usize = 1000;

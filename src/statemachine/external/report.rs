@@ -10,8 +10,8 @@ use crate::child::stored_attributes;
 use crate::op::ReportExternal;
 use crate::reject::Decided;
 use crate::workflow::run::{self, Extras};
-use crate::workflow::{close, task, Run};
-use crate::{outbox, tables, Context, Fault};
+use crate::workflow::{Run, close, task};
+use crate::{Context, Fault, outbox, tables};
 
 pub fn decide(ctx: &mut Context<'_, '_>, message: &ReportExternal) -> Decided<()> {
     let sender = message.sender.clone().unwrap_or_default();

@@ -7,7 +7,7 @@ use chrono::{DateTime, Duration, LocalResult, NaiveDate, TimeZone, Utc};
 use chrono_tz::Tz;
 
 use crate::time::SECOND;
-use crate::workflow::cron::{split_zone, Cron, Fields, DAYS_MAX};
+use crate::workflow::cron::{Cron, DAYS_MAX, Fields, split_zone};
 use crate::{Format, Rule};
 
 /// Returns `None` if the text is not a valid schedule.

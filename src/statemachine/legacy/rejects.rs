@@ -1,7 +1,7 @@
 //! Rejects that name their limit only in frozen words: those from leaders before version 0.4.0, and the stored refusals
 //! of workflow tasks.
 
-use crate::reject::{code, Limit, Reject};
+use crate::reject::{Limit, Reject, code};
 
 pub fn limit_of(reject: &Reject) -> Limit {
     let says = |words| reject.message().contains(words);

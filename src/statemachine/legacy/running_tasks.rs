@@ -1,8 +1,8 @@
 //! Format 3 has neither fences nor holders. A shard only counts the running attempts that a queue's home has marked.
 
-use crate::concurrency::{queue_of, ACTIVITIES};
+use crate::concurrency::{ACTIVITIES, queue_of};
 use crate::state::Activity;
-use crate::{tables, Context, Effect, Rule};
+use crate::{Context, Effect, Rule, tables};
 
 pub fn count(ctx: &mut Context<'_, '_>, namespace_id: &str, activity: &mut Activity) {
     if ctx.has(Rule::QueueConcurrency) {

@@ -3,8 +3,8 @@
 use proto::temporal::api::activity::v1::ActivityOptions;
 use proto::temporal::api::common::v1::RetryPolicy;
 use proto::temporal::api::enums::v1::PendingActivityState as State;
-use proto::temporal::api::workflow::v1::pending_activity_info::pause_info::PausedBy;
 use proto::temporal::api::workflow::v1::PendingActivityInfo;
+use proto::temporal::api::workflow::v1::pending_activity_info::pause_info::PausedBy;
 
 use super::check;
 use crate::activity::owner::Owner;
@@ -13,7 +13,7 @@ use crate::reject::Decided;
 use crate::state::{Activity, PauseInfo};
 use crate::time::{nanos_of_timestamp, nanos_or_zero};
 use crate::workflow::Run;
-use crate::{failure, retry_policy, tables, Context, Reject};
+use crate::{Context, Reject, failure, retry_policy, tables};
 
 /// Number of attempts for which computing a retry's delay costs one step of the budget, and the most that it counts.
 const ATTEMPTS_PER_STEP: usize = 50;

@@ -1,6 +1,6 @@
 //! The completion callbacks that an import brings along.
 
-use proto::everstep::migration::v1::{standalone::Kind as Rows, Standalone};
+use proto::everstep::migration::v1::{Standalone, standalone::Kind as Rows};
 use proto::everstep::migration_service::v1::import_request::Item;
 use proto::temporal::api::common::v1::Callback;
 use proto::temporal::api::enums::v1::CallbackState;

@@ -3,6 +3,7 @@
 //! entities, and names, times and sizes within bounds.
 
 use prost_types::Duration;
+use proto::Message;
 use proto::temporal::api::common::v1::{Priority, RetryPolicy, SearchAttributes};
 use proto::temporal::api::enums::v1::EventType;
 use proto::temporal::api::history::v1::history_event::Attributes;
@@ -11,14 +12,13 @@ use proto::temporal::api::history::v1::{
     WorkflowExecutionStartedEventAttributes,
 };
 use proto::temporal::api::taskqueue::v1::TaskQueue;
-use proto::Message;
 
 use crate::reject::{Decided, Stop};
 use crate::state::update::Stage;
 use crate::tables::RunKey;
-use crate::time::{nanos_of_timestamp, nanos_or_zero, HOUR, TIMEOUT_MAX};
-use crate::workflow::{cron, events, Run};
-use crate::{nexus, tables, update, Context, Reject};
+use crate::time::{HOUR, TIMEOUT_MAX, nanos_of_timestamp, nanos_or_zero};
+use crate::workflow::{Run, cron, events};
+use crate::{Context, Reject, nexus, tables, update};
 
 /// Maximum length of an id or a name (Temporal: limit.maxIDLength).
 const NAME_BYTES_MAX: usize = 1000;

@@ -19,20 +19,20 @@ mod run;
 pub mod standalone;
 mod wake;
 
-use proto::everstep::migration::v1::op::Kind;
 use proto::everstep::migration::v1::Op;
+use proto::everstep::migration::v1::op::Kind;
 
 pub use self::callbacks::waiting_callbacks;
 pub use self::check::fill_in;
 pub use self::run::{copied, signal_request_ids, update_of};
 use crate::limits::Limits;
-use crate::op::{answer, Done, Proposal, TimeAndSeed};
+use crate::op::{Done, Proposal, TimeAndSeed, answer};
 use crate::op_metadata::Purpose;
-use crate::reject::{code, Decided, Stop};
+use crate::reject::{Decided, Stop, code};
 use crate::state::migration::Stage;
 use crate::state::{Namespace, NamespaceHere};
 use crate::system::calls::once;
-use crate::{checked, schedule, tables, Context, Format, MemoryKv, Reject, Rule, Txn};
+use crate::{Context, Format, MemoryKv, Reject, Rule, Txn, checked, schedule, tables};
 
 /// Parents that closed this shortly before the last pass apply their close policies again, because the source may not have.
 pub const MESSAGE_TIME: i64 = 15 * crate::time::SECOND;

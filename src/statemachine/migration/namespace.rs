@@ -4,14 +4,14 @@ use proto::everstep::migration::v1::{BeginImport, Claim, FinishImport, RecordCop
 use proto::temporal::api::enums::v1::NamespaceState;
 use proto::temporal::api::namespace::v1::{NamespaceConfig, NamespaceInfo};
 
-use super::{not_importing, UNDO_CLAIM};
-use crate::op::{answer, DeleteNamespace, NamespaceAnswer};
-use crate::reject::{code, Decided};
+use super::{UNDO_CLAIM, not_importing};
+use crate::op::{DeleteNamespace, NamespaceAnswer, answer};
+use crate::reject::{Decided, code};
 use crate::state::migration::Stage;
 use crate::state::{Migration, Namespace, Sweep};
 use crate::system::{namespace, sweep};
-use crate::time::{duration, DAY};
-use crate::{archive, checked, tables, Context, Reject, Rule};
+use crate::time::{DAY, duration};
+use crate::{Context, Reject, Rule, archive, checked, tables};
 
 fn stage(row: &Namespace) -> Option<Stage> {
     row.migration.map(|migration| migration.stage())
@@ -125,7 +125,7 @@ pub(super) fn finish(
     let mut row = find(ctx, op)?;
     match stage(&row) {
         Some(Stage::Copying) if row.migration.is_some_and(|it| it.claim != finish.claim) => {
-            return Err(overtaken().into())
+            return Err(overtaken().into());
         }
         Some(Stage::Copying) if row.sweep.is_some() => {
             return Err(Reject::new(code::UNAVAILABLE, "the namespace's new retention is being applied").into());

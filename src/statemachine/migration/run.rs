@@ -3,19 +3,19 @@
 use proto::everstep::migration::v1::{CopiedRun, PutRun, RemoveRun, RunState};
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::enums::v1::{EventType, WorkflowTaskFailedCause as Cause};
-use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::HistoryEvent;
-use proto::temporal::api::workflow::v1::callback_info::trigger::Variant;
+use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::workflow::v1::CallbackInfo;
+use proto::temporal::api::workflow::v1::callback_info::trigger::Variant;
 
 use super::activities;
 use super::check::{self, require};
 use crate::op::NamespaceMetadata;
-use crate::reject::{code, Decided};
+use crate::reject::{Decided, code};
 use crate::state::{self, Imported, RequestIdInfo};
 use crate::time::nanos_of_timestamp;
-use crate::workflow::{delete, evolve, pause_info, retention, run, Run};
-use crate::{failure, tables, update, visibility, Context, Fault, Kv, Reject};
+use crate::workflow::{Run, delete, evolve, pause_info, retention, run};
+use crate::{Context, Fault, Kv, Reject, failure, tables, update, visibility};
 
 /// Budget steps for checking and folding an event, in addition to the cost of the rows that it touches.
 const EVENT_STEPS: usize = 20;

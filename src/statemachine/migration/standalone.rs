@@ -3,13 +3,13 @@
 
 use proto::everstep::migration::v1::standalone::Kind as Rows;
 use proto::everstep::migration::v1::{
-    standalone_ref::Kind, ActivityRows, BatchRows, OperationRows, Standalone, StandaloneRef,
+    ActivityRows, BatchRows, OperationRows, Standalone, StandaloneRef, standalone_ref::Kind,
 };
 
 use crate::nexus::standalone as operation;
 use crate::op::NamespaceMetadata;
 use crate::reject::Decided;
-use crate::{batch, standalone, tables, Context, Fault, Kv, Reject};
+use crate::{Context, Fault, Kv, Reject, batch, standalone, tables};
 
 pub(super) fn put(ctx: &mut Context<'_, '_>, namespace: &NamespaceMetadata, copy: &Standalone) -> Decided<()> {
     match copy.kind.as_ref().ok_or_else(incomplete)? {

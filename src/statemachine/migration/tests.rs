@@ -2,22 +2,22 @@
 
 use std::collections::BTreeSet;
 
+use proto::Message;
 use proto::everstep::migration::v1::op::Kind;
 use proto::everstep::migration::v1::standalone::Kind as Rows;
 use proto::everstep::migration::v1::{Op, PutRun, RunState, Standalone, StandaloneRef, Wake};
 use proto::temporal::api::enums::v1::PendingActivityState;
 use proto::temporal::api::history::v1::HistoryEvent;
 use proto::temporal::api::workflow::v1::PendingActivityInfo;
-use proto::Message;
 
 use super::standalone;
 use crate::limits::Limits;
-use crate::op::{self, answer, DropNamespace};
+use crate::op::{self, DropNamespace, answer};
 use crate::tables::{self, DeadlineKey, DeadlineKind, List, ReadyKey, RunKey, Table, VisibleKey};
-use crate::testing::harness::{apply_to, START};
-use crate::testing::{fold, script, Harness};
+use crate::testing::harness::{START, apply_to};
+use crate::testing::{Harness, fold, script};
 use crate::time::{timestamp, timestamp_if_set};
-use crate::{state, Format, MemoryKv};
+use crate::{Format, MemoryKv, state};
 
 fn rows_of(kv: &MemoryKv, table: Table) -> impl Iterator<Item = (&Vec<u8>, &Vec<u8>)> {
     kv.rows.iter().filter(move |(key, _)| key[2] == table as u8)
@@ -392,9 +392,9 @@ fn a_closed_parent_ends_its_child_after_an_import_unless_that_was_reset_since() 
 #[test]
 fn a_delivered_callback_does_not_stand_for_others_with_its_address() {
     use proto::temporal::api::enums::v1::CallbackState::{Standby, Succeeded};
+    use proto::temporal::api::workflow::v1::CallbackInfo;
     use proto::temporal::api::workflow::v1::callback_info::trigger::Variant;
     use proto::temporal::api::workflow::v1::callback_info::{Trigger, UpdateWorkflowExecutionCompleted};
-    use proto::temporal::api::workflow::v1::CallbackInfo;
 
     let (mut target, mut put) = after("start callbacks=http://a,http://a");
     target.propose(Kind::PutRun(put.clone())).expect("a copy");

@@ -8,13 +8,13 @@ use proto::everstep::migration::v1::Wake;
 use proto::temporal::api::enums::v1::TimeoutType;
 
 use super::activities;
-use crate::op::{answer, SweepAnswer};
+use crate::op::{SweepAnswer, answer};
 use crate::quarantine::{self, Swept};
 use crate::reject::Decided;
 use crate::state::NamespaceHere;
 use crate::tables::{self, DeadlineKey, DeadlineKind, List, Table, VisibleKey};
-use crate::workflow::{cleanup, close, start, task, Run};
-use crate::{checked, nexus, paging, schedule, standalone, timer, Context};
+use crate::workflow::{Run, cleanup, close, start, task};
+use crate::{Context, checked, nexus, paging, schedule, standalone, timer};
 
 /// Maximum number of runs that one op wakes.
 const PAGE_MAX: u32 = 1024;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use proto::Message;
 use proto::temporal::api::command::v1::{
     RequestCancelNexusOperationCommandAttributes, ScheduleNexusOperationCommandAttributes,
 };
@@ -10,15 +11,14 @@ use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::{
     NexusOperationCancelRequestedEventAttributes, NexusOperationScheduledEventAttributes,
 };
-use proto::Message;
 
 use super::{evolve, operation, progress};
-use crate::time::{duration, nanos_of, TIMEOUT_MAX};
-use crate::workflow::commands::properties::check_blob;
-use crate::workflow::commands::{Refused, Scope, ID_LENGTH_MAX};
-use crate::workflow::run::Extras;
+use crate::time::{TIMEOUT_MAX, duration, nanos_of};
 use crate::workflow::Run;
-use crate::{tables, text, Context};
+use crate::workflow::commands::properties::check_blob;
+use crate::workflow::commands::{ID_LENGTH_MAX, Refused, Scope};
+use crate::workflow::run::Extras;
+use crate::{Context, tables, text};
 
 const HEADER_BYTES_MAX: usize = 8192;
 /// Headers that only servers may set (Temporal: `component.nexusoperations.disallowedHeaders`).

@@ -2,12 +2,12 @@
 
 use proto::everstep::nexus::v1::{AllowCallers, CreateEndpoint, DeleteEndpoint, Endpoint, UpdateEndpoint};
 use proto::temporal::api::enums::v1::ResourceExhaustedCause;
-use proto::temporal::api::nexus::v1::endpoint_target::Variant;
 use proto::temporal::api::nexus::v1::EndpointSpec;
+use proto::temporal::api::nexus::v1::endpoint_target::Variant;
 
 use crate::op::answer;
-use crate::reject::{code, Decided};
-use crate::{tables, Context, Reject, Rule};
+use crate::reject::{Decided, code};
+use crate::{Context, Reject, Rule, tables};
 
 pub const ENDPOINTS_MAX: usize = 1000;
 pub const CALLERS_MAX: usize = 1000;

@@ -1,13 +1,13 @@
 //! Applies the events of Nexus operations to a run's state.
 
 use proto::everstep::nexus::v1::Operation;
-use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::NexusOperationScheduledEventAttributes;
+use proto::temporal::api::history::v1::history_event::Attributes;
 
 use super::operation::{finish_attempt, request_cancel, start};
 use crate::time::nanos_or_zero;
 use crate::workflow::Run;
-use crate::{failure, tables, Fault, Txn};
+use crate::{Fault, Txn, failure, tables};
 
 /// Returns the Scheduled event of the operation that an event ends.
 pub fn ended(attributes: &Attributes) -> Option<i64> {

@@ -22,9 +22,9 @@ pub mod standalone;
 #[cfg(test)]
 mod tests;
 
-use proto::everstep::nexus::v1::{op::Kind, Op, OperationRef};
+use proto::everstep::nexus::v1::{Op, OperationRef, op::Kind};
 
-use crate::op::{answer, Done};
+use crate::op::{Done, answer};
 use crate::op_metadata::Purpose;
 use crate::reject::Decided;
 use crate::system::calls::once;

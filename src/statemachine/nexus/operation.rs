@@ -1,13 +1,13 @@
 //! The rules for an operation's row, whoever its caller is: its next request, what a reply means, its timeout, and the
 //! rows that make the leader act on them.
 
-use proto::everstep::nexus::v1::{outcome, reply, Attempts, Cancellation, Operation, Settle};
+use proto::everstep::nexus::v1::{Attempts, Cancellation, Operation, Settle, outcome, reply};
 use proto::temporal::api::enums::v1::{NexusHandlerErrorRetryBehavior as Behavior, TimeoutType};
-use proto::temporal::api::failure::v1::{failure::FailureInfo, Failure, TimeoutFailureInfo};
+use proto::temporal::api::failure::v1::{Failure, TimeoutFailureInfo, failure::FailureInfo};
 
 use super::standalone::NO_EVENT;
 use crate::tables::{DeadlineKey, DeadlineKind, NexusKey, RunKey};
-use crate::{callback, failure, Reject, Txn};
+use crate::{Reject, Txn, callback, failure};
 
 /// Maximum length of an operation token (Temporal: `component.nexusoperations.limit.operation.token.length`).
 pub const TOKEN_BYTES_MAX: usize = 4096;

@@ -1,20 +1,20 @@
 //! Moves a workflow's operation on: by a handler's reply, by its callback, or by a deadline. Ops for standalone
 //! operations are passed on from here.
 
-use proto::everstep::nexus::v1::{outcome, Complete, Completion, Operation, OperationRef, Settle};
+use proto::everstep::nexus::v1::{Complete, Completion, Operation, OperationRef, Settle, outcome};
 use proto::temporal::api::common::v1::Link;
 use proto::temporal::api::failure::v1::failure::FailureInfo;
 use proto::temporal::api::failure::v1::{Failure, NexusOperationFailureInfo};
 use proto::temporal::api::history::v1 as history;
 use proto::temporal::api::history::v1::history_event::Attributes;
 
-use super::operation::{self, is_started, Progress};
+use super::operation::{self, Progress, is_started};
 use super::standalone::{self, Execution, NO_EVENT};
 use crate::reject::Decided;
 use crate::tables::{self, DeadlineKey, NexusKey, RunKey};
 use crate::workflow::run::{self, Extras};
-use crate::workflow::{close, task, Run};
-use crate::{failure, Context, Fault, Kv, Reject};
+use crate::workflow::{Run, close, task};
+use crate::{Context, Fault, Kv, Reject, failure};
 
 /// A pending operation, with the ids of its caller.
 pub struct Pending {

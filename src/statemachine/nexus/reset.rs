@@ -1,15 +1,15 @@
 //! Nexus operations in the run that a reset creates.
 
 use proto::everstep::nexus::v1::{Complete, Operation};
-use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::HistoryEvent;
+use proto::temporal::api::history::v1::history_event::Attributes;
 
 use super::{evolve, operation, progress};
+use crate::Context;
 use crate::reject::Decided;
 use crate::tables::{self, RunKey};
-use crate::workflow::run::{self, Extras};
 use crate::workflow::Run;
-use crate::Context;
+use crate::workflow::run::{self, Extras};
 
 /// Maximum number of a workflow's latest runs in which a reset looks for completions.
 const RUNS_SEARCHED_MAX: usize = 16;

@@ -1,9 +1,9 @@
 //! Tests of endpoints. The scripts `nexus_*.txt` test operations.
 
 use proto::everstep::nexus::v1::{op::Kind, *};
-use proto::temporal::api::nexus::v1::{endpoint_target as target, EndpointSpec, EndpointTarget};
+use proto::temporal::api::nexus::v1::{EndpointSpec, EndpointTarget, endpoint_target as target};
 
-use super::endpoint::{allows, ENDPOINTS_MAX};
+use super::endpoint::{ENDPOINTS_MAX, allows};
 use crate::op::{self, answer};
 use crate::testing::Harness;
 

@@ -15,13 +15,13 @@
 //! never fails at its target: if the source needs a result, the target sends a message back.
 
 use bytes::Bytes;
-use proto::weight::Shape;
 use proto::Message;
+use proto::weight::Shape;
 
 use crate::op::op::Kind;
-use crate::op::{answer, AckOutbox, Deliver, Done, Op, Proposal};
-use crate::reject::{code, Decided, Stop};
-use crate::{child, external, quarantine, schedule, state, tables, Context, Effect, Fault, Format, Reject, Rule};
+use crate::op::{AckOutbox, Deliver, Done, Op, Proposal, answer};
+use crate::reject::{Decided, Stop, code};
+use crate::{Context, Effect, Fault, Format, Reject, Rule, child, external, quarantine, schedule, state, tables};
 
 /// Maximum time in nanoseconds by which the clocks of two leaders may differ without being corrected.
 pub(crate) const CLOCKS_DIFFER_MAX: i64 = 1_000_000_000;
@@ -41,11 +41,7 @@ pub fn not_before_cause(now: i64, format: Format, proposal: &Proposal) -> i64 {
         }
         _ => now,
     };
-    if cause.saturating_sub(now) <= CLOCKS_DIFFER_MAX {
-        now.max(cause)
-    } else {
-        now
-    }
+    if cause.saturating_sub(now) <= CLOCKS_DIFFER_MAX { now.max(cause) } else { now }
 }
 
 /// Sends a message to a workflow and returns the message's id, or 0 if its namespace is being deleted.
@@ -166,7 +162,7 @@ pub(crate) fn receive(ctx: &mut Context<'_, '_>, message: &Op) -> Decided<()> {
                 code::UNIMPLEMENTED,
                 "unknown message: this node may run an older version of Everstep",
             )
-            .into())
+            .into());
         }
     }
     Ok(())
@@ -175,9 +171,9 @@ pub(crate) fn receive(ctx: &mut Context<'_, '_>, message: &Op) -> Decided<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::harness::START;
-    use crate::testing::{script, Harness};
     use crate::Txn;
+    use crate::testing::harness::START;
+    use crate::testing::{Harness, script};
 
     #[test]
     fn a_message_from_before_a_split_is_not_withdrawn() {

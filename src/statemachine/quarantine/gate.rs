@@ -10,13 +10,13 @@ use proto::everstep::schedule::v1 as schedule;
 use proto::everstep::standalone::v1 as standalone;
 
 use super::subject::{self, Role};
-use super::{impose, refusal_of_call, release, About, Quarantine, Subject, SubjectKind};
+use super::{About, Quarantine, Subject, SubjectKind, impose, refusal_of_call, release};
 use crate::op::op::Kind;
-use crate::op::{answer, Done, Op, StartTask, TaskRef, UnqueueTask};
-use crate::reject::{code, Decided, Stop};
+use crate::op::{Done, Op, StartTask, TaskRef, UnqueueTask, answer};
+use crate::reject::{Decided, Stop, code};
 use crate::tables::{self, DeadlineKey, DeadlineKind, ReadyKey, RunKey, Shelf, VisibleKey};
 use crate::task_queue::lane_of_run;
-use crate::{callback, paging, Context, Fault, Kv, Reject, Rule};
+use crate::{Context, Fault, Kv, Reject, Rule, callback, paging};
 
 /// Number of failed sweeps after which sweeps skip a subject. The second sweep finds it quarantined, and deletes it
 /// in a simpler way.

@@ -21,18 +21,18 @@ pub mod release;
 mod subject;
 mod suspect;
 
-pub use gate::{guard, guard_deadline, guard_sweep, is_quarantined, Swept};
+pub use gate::{Swept, guard, guard_deadline, guard_sweep, is_quarantined};
 pub(crate) use gate::{guard_message, remove_ids_with_namespace, remove_with_namespace};
 pub use proto::everstep::quarantine::v1::subject::Kind as SubjectKind;
 pub use proto::everstep::quarantine::v1::{FailedDeadline, Quarantine, Refusal, Subject};
 use subject::Role;
-pub use subject::{describe, named_by, target_of, About};
+pub use subject::{About, describe, named_by, target_of};
 pub use suspect::{Observer, Suspect};
 
 use crate::op::answer;
 use crate::op::op::Kind;
-use crate::reject::{code, Decided, Limit};
-use crate::{op_metadata, tables, text, Context, Effect, Fault, Reject};
+use crate::reject::{Decided, Limit, code};
+use crate::{Context, Effect, Fault, Reject, op_metadata, tables, text};
 
 /// Number of refused entries that a shard remembers, so that replicas that were offline can learn of the refusals.
 const REFUSED_ENTRIES_KEPT: u64 = 10_000;

@@ -7,12 +7,12 @@
 
 use proto::everstep::quarantine::v1::Release;
 
-use super::{describe, gate, About, Quarantine, Subject};
-use crate::op::{answer, Done};
+use super::{About, Quarantine, Subject, describe, gate};
+use crate::op::{Done, answer};
 use crate::reject::{Decided, Stop};
-use crate::tables::{self, prefix_end, DeadlineKey, DeadlineKind, KeyReader, ReadyKey, RunKey, Shelf, Table};
+use crate::tables::{self, DeadlineKey, DeadlineKind, KeyReader, ReadyKey, RunKey, Shelf, Table, prefix_end};
 use crate::time::SECOND;
-use crate::{outbox, paging, standalone, task_queue, Context, Effect, Reject, Rule};
+use crate::{Context, Effect, Reject, Rule, outbox, paging, standalone, task_queue};
 
 /// Delay before retrying a parked message that its target refused, such as a signal to a closing run.
 pub(super) const RETRY_DELAY: i64 = SECOND;

@@ -1,5 +1,6 @@
 //! Finds the subject of an op, message or row: the workflow, schedule, activity or batch job that it concerns.
 
+use proto::Message;
 use proto::everstep::batch::v1 as batch;
 use proto::everstep::deployment::v1 as deployment;
 use proto::everstep::migration::v1 as migration;
@@ -7,7 +8,6 @@ use proto::everstep::nexus::v1 as nexus;
 use proto::everstep::schedule::v1 as schedule;
 use proto::everstep::standalone::v1 as standalone;
 use proto::temporal::api::common::v1::WorkflowExecution;
-use proto::Message;
 
 use super::{Subject, SubjectKind};
 use crate::nexus::standalone::NO_EVENT;

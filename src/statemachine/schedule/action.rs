@@ -13,10 +13,10 @@ use proto::temporal::api::workflowservice::v1::StartWorkflowExecutionRequest;
 
 use super::entity::{is_open, is_starting, payload};
 use super::overlap::Ending;
-use super::{advance, Schedule};
+use super::{Schedule, advance};
 use crate::reject::Decided;
 use crate::time::SECOND;
-use crate::{op, outbox, retry_policy, Context, ScheduleEvent};
+use crate::{Context, ScheduleEvent, op, outbox, retry_policy};
 
 /// Records a new action, and sends the message that starts its workflow.
 pub fn start(

@@ -1,12 +1,12 @@
 //! Advances a schedule: starts the actions that are due, and sets the deadline for its next work.
 
-use proto::everstep::schedule::v1::WaitingStart;
 use proto::Message;
+use proto::everstep::schedule::v1::WaitingStart;
 
-use super::{action, due, overlap, Schedule};
+use super::{Schedule, action, due, overlap};
+use crate::Context;
 use crate::reject::Decided;
 use crate::time::DAY;
-use crate::Context;
 
 /// How long a schedule without further actions is kept after its last event.
 const RETENTION: i64 = 7 * DAY;

@@ -1,16 +1,16 @@
 //! Creates schedules.
 
-use proto::everstep::schedule::v1::{answer::Kind, Answer, Created, Schedule as Row};
+use proto::everstep::schedule::v1::{Answer, Created, Schedule as Row, answer::Kind};
 use proto::temporal::api::enums::v1::ScheduleOverlapPolicy;
 use proto::temporal::api::errordetails::v1::WorkflowExecutionAlreadyStartedFailure;
 use proto::temporal::api::schedule::v1::Schedule as Definition;
 
-use super::{advance, patch, Schedule};
-use crate::op::{answer, NamespaceMetadata};
-use crate::reject::{code, Decided};
+use super::{Schedule, advance, patch};
+use crate::op::{NamespaceMetadata, answer};
+use crate::reject::{Decided, code};
 use crate::tables::{self, RunKey};
-use crate::time::{duration, nanos_of, DAY, SECOND};
-use crate::{checked, Context, Fault, Reject, Rule};
+use crate::time::{DAY, SECOND, duration, nanos_of};
+use crate::{Context, Fault, Reject, Rule, checked};
 
 const FIRST_CONFLICT_TOKEN: i64 = 1;
 const CATCHUP_WINDOW_DEFAULT: i64 = 365 * DAY;

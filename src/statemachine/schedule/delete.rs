@@ -3,10 +3,10 @@
 use proto::everstep::schedule::v1::Schedule as Row;
 
 use super::Schedule;
-use crate::op::{answer, Done};
+use crate::op::{Done, answer};
 use crate::reject::Decided;
 use crate::time::SECOND;
-use crate::{checked, Context};
+use crate::{Context, checked};
 
 /// How long a deleted schedule's row is kept to recognise retries. No request is retried for this long.
 const REMEMBERED: i64 = 120 * SECOND;

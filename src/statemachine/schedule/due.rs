@@ -13,7 +13,7 @@ use super::search::{self, Search};
 use super::spec::{Next, Time};
 use super::{Schedule, WAITING_MAX};
 use crate::budget::{Budget, Cost};
-use crate::time::{nanos_or_zero, MILLISECOND, SECOND};
+use crate::time::{MILLISECOND, SECOND, nanos_or_zero};
 use crate::time_zones::Rules;
 use crate::{Context, Fault, Kv, Rule, ScheduleEvent};
 

@@ -16,7 +16,7 @@ use crate::tables::{self, DeadlineKey, DeadlineKind, List, RunKey, VisibleKey};
 use crate::time::timestamp;
 use crate::time_zones::{Rules, Zone};
 use crate::visibility::attributes::type_name;
-use crate::{outbox, visibility, Context, Effect, Fault, Kv, Reject, ScheduleEvent};
+use crate::{Context, Effect, Fault, Kv, Reject, ScheduleEvent, outbox, visibility};
 
 /// Number of requests that a schedule remembers to recognise retries. A request is retried for up to half a minute.
 const CALLS_MAX: usize = 128;

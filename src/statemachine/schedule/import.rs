@@ -6,7 +6,7 @@ use proto::everstep::schedule::v1::{Action, Schedule as Row};
 use proto::temporal::api::enums::v1::{ScheduleOverlapPolicy as Policy, WorkflowExecutionStatus as Status};
 use proto::temporal::api::schedule::v1::ScheduleInfo;
 
-use super::{action, advance, create, Schedule};
+use super::{Schedule, action, advance, create};
 use crate::op::NamespaceMetadata;
 use crate::reject::Decided;
 use crate::tables::RunKey;

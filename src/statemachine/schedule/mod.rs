@@ -31,12 +31,12 @@ mod update;
 pub mod workflow;
 
 pub use due::upcoming;
-pub use entity::{is_open, is_starting, payload, Schedule, PAUSED};
-use proto::everstep::schedule::v1::{op::Kind, Op};
+pub use entity::{PAUSED, Schedule, is_open, is_starting, payload};
+use proto::everstep::schedule::v1::{Op, op::Kind};
 
 use crate::op::answer;
 use crate::op_metadata::Purpose;
-use crate::reject::{code, Decided};
+use crate::reject::{Decided, code};
 use crate::tables::{DeadlineKey, RunKey};
 use crate::{Context, Reject, Rule};
 

@@ -3,11 +3,11 @@
 use proto::everstep::schedule::v1::{Backfill, WaitingStart};
 use proto::temporal::api::schedule::v1::SchedulePatch;
 
-use super::{advance, due, suspend, Schedule, BACKFILLS_MAX};
-use crate::op::{answer, Done};
+use super::{BACKFILLS_MAX, Schedule, advance, due, suspend};
+use crate::op::{Done, answer};
 use crate::reject::Decided;
 use crate::time::nanos_of_timestamp;
-use crate::{checked, Context, Reject, Rule};
+use crate::{Context, Reject, Rule, checked};
 
 pub fn decide(ctx: &mut Context<'_, '_>, op: checked::PatchSchedule<'_>) -> Decided<answer::Kind> {
     let checked::PatchSchedule { namespace, request, .. } = op;

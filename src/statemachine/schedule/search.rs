@@ -2,12 +2,12 @@
 
 use proto::everstep::schedule::v1::LocalTime;
 
-use super::spec::{Next, Times};
 use super::Schedule;
+use super::spec::{Next, Times};
 use crate::budget::{Budget, Cost};
 use crate::time::SECOND;
 use crate::time_zones::{Rules, Zone};
-use crate::{legacy, Context, Fault, Rule};
+use crate::{Context, Fault, Rule, legacy};
 
 /// A series of searches may spend 1/`BUDGET_PART` of the entry's budget.
 pub(super) const BUDGET_PART: u64 = 8;

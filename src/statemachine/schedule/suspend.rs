@@ -7,10 +7,10 @@
 use chrono::{DateTime, SecondsFormat};
 use proto::everstep::schedule::v1::Suspension;
 
-use super::{advance, due, Schedule, NOTES_BYTES_MAX};
-use crate::op::{answer, Done};
+use super::{NOTES_BYTES_MAX, Schedule, advance, due};
+use crate::op::{Done, answer};
 use crate::reject::Decided;
-use crate::{checked, text, Context, Reject};
+use crate::{Context, Reject, checked, text};
 
 /// Separates what a migration has put into a schedule's note from the earlier note.
 pub const NOTE_SEPARATOR: &str = "; earlier note: ";

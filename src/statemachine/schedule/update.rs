@@ -1,9 +1,9 @@
 //! Replaces the definition of a schedule.
 
-use super::{advance, create, due, suspend, Schedule};
-use crate::op::{answer, Done};
+use super::{Schedule, advance, create, due, suspend};
+use crate::op::{Done, answer};
 use crate::reject::Decided;
-use crate::{checked, Context, Reject};
+use crate::{Context, Reject, checked};
 
 pub fn decide(ctx: &mut Context<'_, '_>, op: checked::UpdateSchedule<'_>) -> Decided<answer::Kind> {
     let checked::UpdateSchedule { namespace, request, .. } = op;

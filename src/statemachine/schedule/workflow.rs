@@ -1,11 +1,11 @@
 //! The workflow's side of a schedule: creates a scheduled workflow, stops it at the schedule's request, and reports its
 //! start and end to the schedule.
 
-use proto::everstep::schedule::v1::{op::Kind, Ask, Op, ReportClose, ReportStart, Start, Stop};
+use proto::everstep::schedule::v1::{Ask, Op, ReportClose, ReportStart, Start, Stop, op::Kind};
 use proto::temporal::api::enums::v1::WorkflowExecutionStatus;
 use proto::temporal::api::enums::v1::WorkflowIdConflictPolicy as Conflict;
-use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::HistoryEvent;
+use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::{
     WorkflowExecutionCancelRequestedEventAttributes, WorkflowExecutionTerminatedEventAttributes,
 };
@@ -13,8 +13,8 @@ use proto::temporal::api::history::v1::{
 use crate::reject::{Decided, Stop as Stopped};
 use crate::workflow::run::{self, Extras};
 use crate::workflow::start::{self, Admitted, Policies};
-use crate::workflow::{close, request_cancel, Run};
-use crate::{checked, op, outbox, tables, Context};
+use crate::workflow::{Run, close, request_cancel};
+use crate::{Context, checked, op, outbox, tables};
 
 const CANCEL_REASON: &str = "cancelled by schedule overlap policy";
 const TERMINATE_REASON: &str = "terminated by schedule overlap policy";

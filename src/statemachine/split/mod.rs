@@ -8,7 +8,7 @@ pub mod layout;
 
 use std::ops::RangeInclusive;
 
-use crate::op::{answer, Done};
+use crate::op::{Done, answer};
 use crate::reject::{Decided, Reject};
 use crate::state::{SlotRange, Split};
 use crate::tables::{self, Access, ShardRow, Table};

@@ -12,7 +12,7 @@ use crate::activity::owner::Owner;
 use crate::activity::transitions::{self, expires};
 use crate::activity::{control, deadlines};
 use crate::state::Activity;
-use crate::{retry_policy, Context};
+use crate::{Context, retry_policy};
 
 /// Schedules the attempt after one that has failed or timed out, or returns the reason not to retry. After a reset,
 /// attempt 1 follows whatever the failure and the retry policy say.

@@ -6,7 +6,7 @@ use proto::temporal::api::workflowservice::v1::StartActivityExecutionRequest;
 use super::Execution;
 use crate::callback::{self, PER_RUN_MAX};
 use crate::reject::Decided;
-use crate::{state, tables, Context, Reject, Rule};
+use crate::{Context, Reject, Rule, state, tables};
 
 /// Maximum number of links that an activity collects.
 const LINKS_MAX: usize = 100;

@@ -5,14 +5,14 @@
 
 use proto::temporal::api::workflowservice::v1::{ResetActivityRequest, UnpauseActivityRequest};
 
-use super::{attempts, options, Execution};
+use super::{Execution, attempts, options};
 use crate::activity::owner::Owner;
 use crate::activity::transitions::{self, is_started};
 use crate::activity::{control, deadlines};
 use crate::op::{self, Done, NamespaceMetadata};
 use crate::reject::Decided;
 use crate::state::{Activity, PauseInfo};
-use crate::{checked, Context, Reject, Rule};
+use crate::{Context, Reject, Rule, checked};
 
 /// The state of an open activity. Refusals quote these names, as Temporal's do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -8,14 +8,14 @@ use proto::temporal::api::enums::v1::ActivityExecutionStatus as Status;
 use proto::temporal::api::failure::v1::failure::FailureInfo;
 use proto::temporal::api::failure::v1::{Failure, TerminatedFailureInfo};
 
-use super::{control, list_entry, Execution, REMOVAL};
+use super::{Execution, REMOVAL, control, list_entry};
 use crate::activity::owner::{End, Owner};
 use crate::activity::transitions::{self, is_started};
-use crate::op::{answer, Done};
+use crate::op::{Done, answer};
 use crate::reject::Decided;
 use crate::tables::{self, DeadlineKey, DeadlineKind};
 use crate::time::SECOND;
-use crate::{checked, retention, Context, Reject, Rule};
+use crate::{Context, Reject, Rule, checked, retention};
 
 const DONE: Decided<answer::Kind> = Ok(answer::Kind::Done(Done {}));
 /// How long a deleted execution's ids are kept to recognise retries. No node retries a request for this long.

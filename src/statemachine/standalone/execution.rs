@@ -1,8 +1,8 @@
 //! One run of a standalone activity while an operation is changing it.
 
 use proto::everstep::standalone::v1::{Call, Execution as Row, Latest};
-use proto::temporal::api::activity::v1::activity_execution_outcome::Value;
 use proto::temporal::api::activity::v1::ActivityExecutionOutcome;
+use proto::temporal::api::activity::v1::activity_execution_outcome::Value;
 use proto::temporal::api::common::v1::Payloads;
 use proto::temporal::api::enums::v1::{ActivityExecutionStatus as Status, RetryState};
 use proto::temporal::api::failure::v1::failure::FailureInfo;
@@ -13,7 +13,7 @@ use crate::activity::lookup::is_attempt;
 use crate::activity::owner::{End, Metadata, Owner};
 use crate::activity::transitions::{self, is_started};
 use crate::op::{NamespaceMetadata, TaskRef};
-use crate::reject::{code, Decided, Stop};
+use crate::reject::{Decided, Stop, code};
 use crate::state::Activity;
 use crate::tables::{self, RunKey};
 use crate::text::pascal_case;

@@ -4,10 +4,10 @@ use proto::everstep::migration::v1::ActivityRows;
 use proto::everstep::standalone::v1::{Definition, Execution as Row};
 use proto::temporal::api::enums::v1::{ActivityExecutionStatus as Status, CallbackState};
 
-use super::{end, find, is_open, list_entry, Execution};
+use super::{Execution, end, find, is_open, list_entry};
 use crate::activity::owner::Owner;
 use crate::activity::update_options;
-use crate::callback::{is_done, PER_RUN_MAX};
+use crate::callback::{PER_RUN_MAX, is_done};
 use crate::migration::activities;
 use crate::migration::check::{self, require};
 use crate::migration::standalone::incomplete;
@@ -16,7 +16,7 @@ use crate::reject::Decided;
 use crate::state::{self, Activity};
 use crate::tables::{self, RunKey};
 use crate::time::TIMEOUT_MAX;
-use crate::{failure, Context};
+use crate::{Context, failure};
 
 pub fn put(ctx: &mut Context<'_, '_>, namespace: &NamespaceMetadata, rows: &ActivityRows) -> Decided<()> {
     let (Some(row), Some(definition), Some(activity)) = (&rows.execution, &rows.definition, &rows.activity) else {

@@ -10,7 +10,7 @@ use super::Execution;
 use crate::reject::Decided;
 use crate::tables::{List, VisibleKey};
 use crate::time::{duration, timestamp};
-use crate::{visibility, Context, Fault};
+use crate::{Context, Fault, visibility};
 
 /// Corresponding statuses of activities and workflows.
 const STATUSES: [(ActivityExecutionStatus, WorkflowExecutionStatus); 7] = [

@@ -26,15 +26,15 @@ mod task;
 #[cfg(test)]
 mod tests;
 
-pub use execution::{find, is_open, missing, Execution};
+pub use execution::{Execution, find, is_open, missing};
 pub use list_entry::activity_status;
-use proto::everstep::standalone::v1::{op, Op};
+use proto::everstep::standalone::v1::{Op, op};
 pub use task::{decide as decide_task, has_task};
 
 use crate::op::answer;
 use crate::reject::Decided;
 use crate::tables::{self, DeadlineKey, RunKey};
-use crate::{activity, Context, Fault};
+use crate::{Context, Fault, activity};
 
 /// Entity number in the key of the deadline that removes a closed execution. Attempt deadlines use entity 0.
 pub(crate) const REMOVAL: i64 = 1;

@@ -5,17 +5,17 @@
 use std::collections::BTreeSet;
 
 use prost_types::FieldMask;
-use proto::everstep::standalone::v1::{answer, Answer};
+use proto::everstep::standalone::v1::{Answer, answer};
 use proto::temporal::api::activity::v1::ActivityOptions;
 use proto::temporal::api::workflowservice::v1::UpdateActivityOptionsRequest;
 
-use super::control::{change, go_on, State};
 use super::Execution;
+use super::control::{State, change, go_on};
 use crate::activity::{control, transitions};
 use crate::reject::Decided;
 use crate::state::Activity;
-use crate::time::{duration_if_set, nanos_or_zero, TIMEOUT_MAX};
-use crate::{checked, op, retry_policy, tables, text, Context, Reject, Rule};
+use crate::time::{TIMEOUT_MAX, duration_if_set, nanos_or_zero};
+use crate::{Context, Reject, Rule, checked, op, retry_policy, tables, text};
 
 /// The paths that an update mask may contain.
 const PATHS: [&str; 15] = [

@@ -1,7 +1,7 @@
 //! Starts standalone activities: deduplicates by request id, applies the policies for an id in use, and hands the
 //! first attempt to a caller that asks for it.
 
-use proto::everstep::standalone::v1::{answer, Answer, Definition, Execution as Row, Latest, Started};
+use proto::everstep::standalone::v1::{Answer, Definition, Execution as Row, Latest, Started, answer};
 use proto::temporal::api::command::v1::ScheduleActivityTaskCommandAttributes;
 use proto::temporal::api::enums::v1::{
     ActivityExecutionStatus as Status, ActivityIdConflictPolicy as Conflict, ActivityIdReusePolicy as Reuse,
@@ -11,16 +11,16 @@ use proto::temporal::api::history::v1::ActivityTaskScheduledEventAttributes;
 use proto::temporal::api::workflowservice::v1::StartActivityExecutionRequest;
 
 use super::execution::{applied, find, is_open};
-use super::{list_entry, task, Execution};
+use super::{Execution, list_entry, task};
 use crate::activity::owner::Owner;
 use crate::activity::{deadlines, evolve, schedule, transitions};
 use crate::deployment::route::Routes;
 use crate::limits::Limits;
 use crate::op::{self, NamespaceMetadata};
-use crate::reject::{code, Decided};
+use crate::reject::{Decided, code};
 use crate::tables::{self, RunKey};
-use crate::time::{nanos_or_zero, TIMEOUT_MAX};
-use crate::{checked, concurrency, Context, Fault, Reject, Rule, TaskType};
+use crate::time::{TIMEOUT_MAX, nanos_or_zero};
+use crate::{Context, Fault, Reject, Rule, TaskType, checked, concurrency};
 
 pub fn decide(ctx: &mut Context<'_, '_>, op: checked::StartStandalone<'_>) -> Decided<op::answer::Kind> {
     let checked::StartStandalone { namespace, request, .. } = op;

@@ -1,14 +1,14 @@
 //! Workers' requests for standalone activity tasks: start, heartbeat, completion, failure and cancellation.
 
-use super::{attempts, Execution};
+use super::{Execution, attempts};
 use crate::activity::owner::Owner;
 use crate::activity::{finish, heartbeat, start, transitions};
-use crate::op::{answer, op::Kind, Done, TaskRef};
+use crate::op::{Done, TaskRef, answer, op::Kind};
 use crate::reject::Decided;
 use crate::state::Activity;
 use crate::tables;
 use crate::time::{duration, timestamp};
-use crate::{checked, Context, Fault, Rule};
+use crate::{Context, Fault, Rule, checked};
 
 /// Returns the task that an op names, if the op can apply to an activity.
 fn task_of(op: &Kind) -> Option<&TaskRef> {

@@ -1,23 +1,23 @@
 //! Tests the tasks and task tokens that workers get for standalone activities.
 
-use proto::everstep::standalone::v1::{op, Op, Reset, Start, UpdateOptions};
+use proto::everstep::standalone::v1::{Op, Reset, Start, UpdateOptions, op};
 use proto::temporal::api::activity::v1::ActivityOptions;
 use proto::temporal::api::common::v1::{ActivityType, Payload, Payloads, Priority, RetryPolicy, WorkflowExecution};
-use proto::temporal::api::failure::v1::{failure::FailureInfo, ApplicationFailureInfo, Failure};
+use proto::temporal::api::failure::v1::{ApplicationFailureInfo, Failure, failure::FailureInfo};
 use proto::temporal::api::taskqueue::v1::TaskQueue;
 use proto::temporal::api::workflowservice::v1::{
     ResetActivityExecutionRequest, StartActivityExecutionRequest, UpdateActivityExecutionOptionsRequest,
 };
 
 use crate::op::{
-    answer, op::Kind, ActivityTaskStarted, CompleteActivity, FailActivity, Poller, Reservation, ReturnTask,
+    ActivityTaskStarted, CompleteActivity, FailActivity, Poller, Reservation, ReturnTask, answer, op::Kind,
 };
 use crate::reject::code;
 use crate::retention::SPARED_AFTER_LOSS;
-use crate::testing::harness::apply_to;
 use crate::testing::Harness;
-use crate::time::{duration, timestamp, SECOND};
-use crate::{tables, Format, TaskType};
+use crate::testing::harness::apply_to;
+use crate::time::{SECOND, duration, timestamp};
+use crate::{Format, TaskType, tables};
 
 fn start(harness: &Harness) -> Kind {
     start_with(harness, |_| {})

@@ -14,13 +14,13 @@ mod replay;
 mod tests;
 
 pub use proto::everstep::standby::v1::{
-    op::Kind, Advance, Begin, Cut, End, Fenced, Op, Primary, Replay, Stage, Standby,
+    Advance, Begin, Cut, End, Fenced, Op, Primary, Replay, Stage, Standby, op::Kind,
 };
 
-use crate::op::{answer, Done};
+use crate::op::{Done, answer};
 use crate::reject::Decided;
 use crate::tables::{self, Access, ShardRow};
-use crate::{resync, Context, Effect, Reject};
+use crate::{Context, Effect, Reject, resync};
 
 pub(crate) fn decide(ctx: &mut Context<'_, '_>, op: &Op) -> Decided<answer::Kind> {
     let stored = tables::standby(ctx.txn)?;

@@ -2,13 +2,13 @@
 
 use proto::Message;
 
-use super::{refuse, Replay, Standby};
-use crate::apply::{apply_from, Source};
+use super::{Replay, Standby, refuse};
+use crate::apply::{Source, apply_from};
 use crate::budget::{Budget, Cost};
 use crate::op::Proposal;
 use crate::reject::Decided;
 use crate::tables::{self, ShardRow};
-use crate::{op_metadata, shard_row_for, Context, Effect};
+use crate::{Context, Effect, op_metadata, shard_row_for};
 
 /// Applies entries until they have cost as much as one entry may, and returns the row after them. Entries that the shard
 /// has already are skipped.

@@ -1,18 +1,18 @@
 //! A standby's shard ends with its primary's rows, and sealed shards change nothing.
 
+use proto::Message;
 use proto::temporal::api::common::v1::WorkflowType;
 use proto::temporal::api::taskqueue::v1::TaskQueue;
 use proto::temporal::api::workflowservice::v1::{RegisterNamespaceRequest, StartWorkflowExecutionRequest};
-use proto::Message;
 
 use super::*;
 use crate::op::op::Kind as OpKind;
 use crate::op::{self, Answer, Proposal};
 use crate::tables::Table;
-use crate::testing::harness::apply_to;
 use crate::testing::Harness;
-use crate::time::{duration, SECOND};
-use crate::{state, Format, MemoryKv};
+use crate::testing::harness::apply_to;
+use crate::time::{SECOND, duration};
+use crate::{Format, MemoryKv, state};
 
 /// A primary's shard with its log, and a standby's shard whose clock is an hour ahead.
 struct Pair {

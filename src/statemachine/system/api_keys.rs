@@ -2,9 +2,9 @@
 
 use proto::everstep::key::v1 as key;
 
-use crate::op::{answer, Done};
-use crate::reject::{code, Decided};
-use crate::{checked, tables, Context, Fault, Reject};
+use crate::op::{Done, answer};
+use crate::reject::{Decided, code};
+use crate::{Context, Fault, Reject, checked, tables};
 
 /// Maximum number of keys in a cluster.
 const KEYS_MAX: usize = 10_000;
@@ -40,8 +40,8 @@ fn revoke(ctx: &mut Context<'_, '_>, id: &str) -> Decided<answer::Kind> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::op::{op::Kind, Op, Proposal, TimeAndSeed};
-    use crate::{apply, Format, MemoryKv, Txn};
+    use crate::op::{Op, Proposal, TimeAndSeed, op::Kind};
+    use crate::{Format, MemoryKv, Txn, apply};
 
     fn applied(kv: &mut MemoryKv, op_id: &'static [u8], kind: key::op::Kind) -> Result<(), String> {
         let proposal = Proposal {

@@ -2,9 +2,9 @@
 
 use proto::Message;
 
-use crate::op::{answer, Answer};
+use crate::op::{Answer, answer};
 use crate::reject::Decided;
-use crate::{state, tables, Context, Fault};
+use crate::{Context, Fault, state, tables};
 
 /// Decides an op, or returns the stored answer if the op was applied before. A refused op is decided again.
 pub fn once<'a, 'b>(

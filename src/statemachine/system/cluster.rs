@@ -1,9 +1,9 @@
 //! Initialises a cluster, stores its nodes' addresses, and sets its format and its survival goal.
 
 use super::{members, namespace};
-use crate::op::{answer, Done, InitCluster, PutNode, SetSurvival, SwitchFormat};
+use crate::op::{Done, InitCluster, PutNode, SetSurvival, SwitchFormat, answer};
 use crate::reject::Decided;
-use crate::{state, tables, Context, Effect, Reject, Rule};
+use crate::{Context, Effect, Reject, Rule, state, tables};
 
 /// Writes the cluster's identity, key, slot map, nodes and first namespaces. Does nothing if the cluster exists.
 pub fn init(ctx: &mut Context<'_, '_>, op: &InitCluster) -> Decided<answer::Kind> {

@@ -2,10 +2,10 @@
 //! with `finish`. A node id is used only once, because a node that lost its data directory could vote twice under its
 //! old id.
 
-use crate::op::{answer, Done, DrainNode, FinishNode, JoinNode, RemoveNode};
-use crate::reject::{code, Decided, Stop};
+use crate::op::{Done, DrainNode, FinishNode, JoinNode, RemoveNode, answer};
+use crate::reject::{Decided, Stop, code};
 use crate::state::MemberState;
-use crate::{state, tables, Context, Effect, Reject};
+use crate::{Context, Effect, Reject, state, tables};
 
 /// Adds a new member. A member that joins again keeps its state.
 pub fn join(ctx: &mut Context<'_, '_>, op: &JoinNode) -> Decided<answer::Kind> {

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use crate::op::op::Kind;
 use crate::op::{answer, *};
 use crate::state::{Cluster, MemberState, Node};
-use crate::{apply, tables, MemoryKv, Txn};
+use crate::{MemoryKv, Txn, apply, tables};
 
 struct Shard(MemoryKv);
 

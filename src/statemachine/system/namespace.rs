@@ -7,13 +7,13 @@ use proto::temporal::api::errordetails::v1::NamespaceAlreadyExistsFailure;
 use proto::temporal::api::namespace::v1::{BadBinaries, BadBinaryInfo, NamespaceConfig, NamespaceInfo};
 use proto::temporal::api::workflowservice::v1::{RegisterNamespaceRequest, UpdateNamespaceRequest};
 
-use crate::op::{answer, ChangeSearchAttributes, DeleteNamespace, DeprecateNamespace, Done, NamespaceAnswer};
-use crate::reject::{code, Decided};
+use crate::op::{ChangeSearchAttributes, DeleteNamespace, DeprecateNamespace, Done, NamespaceAnswer, answer};
+use crate::reject::{Decided, code};
 use crate::state::Sweep;
 use crate::system::sweep;
-use crate::time::{duration, nanos_or_zero, timestamp, DAY};
+use crate::time::{DAY, duration, nanos_or_zero, timestamp};
 use crate::visibility::attributes;
-use crate::{archive, checked, state, tables, Context, Effect, Reject};
+use crate::{Context, Effect, Reject, archive, checked, state, tables};
 
 pub const SYSTEM_NAME: &str = "temporal-system";
 pub const SYSTEM_ID: &str = "32049b68-7872-4094-8e63-d0dd59896a83";

@@ -1,10 +1,10 @@
 //! Limits that an operator sets for one namespace.
 
 use super::namespace;
-use crate::op::{answer, NamespaceAnswer, SetNamespaceLimits};
+use crate::Context;
+use crate::op::{NamespaceAnswer, SetNamespaceLimits, answer};
 use crate::reject::Decided;
 use crate::state::NamespaceLimits;
-use crate::Context;
 
 pub fn set(ctx: &mut Context<'_, '_>, op: &SetNamespaceLimits) -> Decided<answer::Kind> {
     let mut row = namespace::find(ctx, &op.namespace)?;

@@ -3,10 +3,10 @@
 //! planner or leader from undoing a later change.
 
 use super::members::refuse;
-use crate::op::{answer, Done, PlaceShard, PreferLeader, SetReplicas, SettleShard};
+use crate::op::{Done, PlaceShard, PreferLeader, SetReplicas, SettleShard, answer};
 use crate::reject::Decided;
 use crate::split::layout;
-use crate::{state, tables, Context, Effect, Rule};
+use crate::{Context, Effect, Rule, state, tables};
 
 /// Sets the voters of a shard. The previous voters may vote until the shard has settled.
 pub fn place(ctx: &mut Context<'_, '_>, op: &PlaceShard) -> Decided<answer::Kind> {

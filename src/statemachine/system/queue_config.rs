@@ -2,14 +2,14 @@
 //! fairness keys.
 
 use proto::temporal::api::taskqueue::v1::{ConcurrencyLimitConfig, ConfigMetadata, RateLimitConfig};
-use proto::temporal::api::workflowservice::v1::update_task_queue_config_request::RateLimitUpdate;
 use proto::temporal::api::workflowservice::v1::UpdateTaskQueueConfigRequest;
+use proto::temporal::api::workflowservice::v1::update_task_queue_config_request::RateLimitUpdate;
 
 use crate::concurrency::limits;
-use crate::op::{answer, QueueConfigAnswer};
+use crate::op::{QueueConfigAnswer, answer};
 use crate::reject::Decided;
 use crate::time::timestamp;
-use crate::{checked, state, tables, Context, Effect, QueueKey, Reject, Rule, TaskType};
+use crate::{Context, Effect, QueueKey, Reject, Rule, TaskType, checked, state, tables};
 
 /// Maximum number of fairness weights per queue (Temporal: matching.maxFairnessKeyWeightOverrides).
 const OVERRIDES_MAX: usize = 1000;

@@ -2,10 +2,10 @@
 //! Raft group; the op removes the lost nodes from the system shard's rows too.
 
 use super::members::refuse;
-use crate::op::{answer, Done, RecoverCluster};
+use crate::op::{Done, RecoverCluster, answer};
 use crate::reject::Decided;
 use crate::state::MemberState;
-use crate::{state, tables, Context, Effect, Rule};
+use crate::{Context, Effect, Rule, state, tables};
 
 /// Removes the lost nodes. Their ids can't be used again, and the cluster gets a new UUID, so that they can't
 /// connect if they come back.

@@ -1,9 +1,9 @@
 //! Turns a backup's rows into a new cluster. The new nodes have cast no Raft votes yet, so they may reuse earlier node
 //! ids.
 
-use crate::op::{answer, Done, RestoreCluster};
+use crate::op::{Done, RestoreCluster, answer};
 use crate::reject::Decided;
-use crate::{tables, Context, Effect, Reject, Rule};
+use crate::{Context, Effect, Reject, Rule, tables};
 
 /// Replaces all members by the given nodes. Each shard begins with one voter, and gets more once the others are up.
 pub fn decide(ctx: &mut Context<'_, '_>, op: &RestoreCluster) -> Decided<answer::Kind> {

@@ -8,13 +8,13 @@
 //! learns of a split by replaying `RetireShard`.
 
 use super::members::{changed, may_vote, refuse};
+use crate::Context;
 use crate::op::change_shards::Step;
-use crate::op::{answer, ChangeShards, Layout};
+use crate::op::{ChangeShards, Layout, answer};
 use crate::reject::Decided;
 use crate::split::layout;
 use crate::state::{Cluster, Placement, Split};
 use crate::tables::{self, Table};
-use crate::Context;
 
 /// Room for all the terms that a replica stores (`everstep_raft::applied_hash`).
 const HASHES_BYTES_MAX: usize = 128 << 10;
@@ -28,7 +28,7 @@ pub fn change(ctx: &mut Context<'_, '_>, op: &ChangeShards) -> Decided<answer::K
         Some(Step::Want(count)) => cluster.wanted_shards = layout::SHARDS_MAX.min(*count),
         Some(Step::Finish(split)) if is_split(split.parent) => {}
         Some(Step::Plan(split) | Step::Finish(split)) if !fits(ctx, &cluster, split)? => {
-            return refuse("the split does not fit the slot map")
+            return refuse("the split does not fit the slot map");
         }
         Some(Step::Plan(_)) if cluster.wanted_shards == 0 => return refuse("the splits were canceled"),
         Some(Step::Plan(split)) => {

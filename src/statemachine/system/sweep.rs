@@ -4,12 +4,12 @@
 
 use super::namespace::is_deleted;
 use crate::migration::MESSAGE_TIME;
-use crate::op::{answer, Done, EndSweep};
+use crate::op::{Done, EndSweep, answer};
 use crate::reject::Decided;
 use crate::split::layout;
 use crate::state::migration::Stage;
 use crate::state::{Cluster, Namespace, Sweep};
-use crate::{tables, Context, Effect, Fault, Kv};
+use crate::{Context, Effect, Fault, Kv, tables};
 
 /// Starts a sweep, replacing any sweep in progress for the namespace.
 pub fn begin(ctx: &Context<'_, '_>, row: &mut Namespace, sweep: Sweep) -> Decided<()> {
@@ -126,7 +126,7 @@ mod tests {
     use crate::op::{InitCluster, Op, Proposal, Resync, TimeAndSeed};
     use crate::state::Migration;
     use crate::time::DAY;
-    use crate::{apply, Format, MemoryKv, Txn};
+    use crate::{Format, MemoryKv, Txn, apply};
 
     const ID: &str = "11111111-1111-4111-8111-111111111111";
     const NOW: i64 = 9 * DAY;

@@ -1,7 +1,7 @@
 //! API keys, on the system shard: [0xFFFF][ApiKey] id, with a key::Key.
 
-use proto::everstep::key::v1::Key;
 use proto::Message;
+use proto::everstep::key::v1::Key;
 
 use super::rows::{read, read_all};
 use super::{KeyWriter, Table};

@@ -7,11 +7,11 @@
 //! | ArchiveFile    | day u64, number u64                                             | File    |
 //! | ArchiveErased  | day u64, slot u16, run 16                                       | empty   |
 
-use proto::everstep::archive::v1::{File, Stub, Waiting};
 use proto::Message;
+use proto::everstep::archive::v1::{File, Stub, Waiting};
 
 use super::rows::{decode, read, read_all};
-use super::{first_row, id_bytes, id_text, id_time, prefix_end, KeyReader, KeyWriter, RunKey, Table};
+use super::{KeyReader, KeyWriter, RunKey, Table, first_row, id_bytes, id_text, id_time, prefix_end};
 use crate::slot::SHARD_WIDE;
 use crate::{Fault, Kv, Txn};
 
@@ -180,8 +180,8 @@ pub fn archive_files(kv: &dyn Kv, namespace_id: &str, last_day: u32) -> Result<V
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tables::slot_of_key;
     use crate::MemoryKv;
+    use crate::tables::slot_of_key;
 
     const NAMESPACE: &str = "aaaaaaaa-0000-7000-8000-000000000001";
 

@@ -10,11 +10,11 @@
 //!
 //! The slot is computed from the job id. A job has a UUID of its own, like a run.
 
-use proto::everstep::batch::v1::{Job, Start, Target};
 use proto::Message;
+use proto::everstep::batch::v1::{Job, Start, Target};
 
 use super::rows::{delete_all, read, read_all};
-use super::{id_bytes, prefix_end, KeyReader, KeyWriter, RunKey, Table};
+use super::{KeyReader, KeyWriter, RunKey, Table, id_bytes, prefix_end};
 use crate::slot::SHARD_WIDE;
 use crate::{Fault, Kv, Txn};
 

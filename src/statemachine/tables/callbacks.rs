@@ -4,7 +4,7 @@ use proto::Message;
 
 use super::rows::{read, read_all};
 use super::{RunKey, Table};
-use crate::{state, Fault, Kv, Txn};
+use crate::{Fault, Kv, Txn, state};
 
 pub fn callback(kv: &dyn Kv, key: RunKey, number: u64) -> Result<Option<state::Callback>, Fault> {
     read(kv, "callback row", &key.in_table(Table::Callback).u64(number).done())

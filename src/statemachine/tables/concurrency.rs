@@ -8,14 +8,14 @@
 
 use std::ops::RangeInclusive;
 
-use proto::everstep::concurrency::v1::{Execution, Fence, HeldPlace};
 use proto::Message;
+use proto::everstep::concurrency::v1::{Execution, Fence, HeldPlace};
 
 use super::outbox::number;
-use super::{id_bytes, id_text, prefix_end, read, read_all, KeyReader, KeyWriter, RunKey, Table};
+use super::{KeyReader, KeyWriter, RunKey, Table, id_bytes, id_text, prefix_end, read, read_all};
 use crate::concurrency::queue_of;
 use crate::slot::SHARD_WIDE;
-use crate::{split, Fault, Kv, QueueKey, Txn};
+use crate::{Fault, Kv, QueueKey, Txn, split};
 
 fn queue_prefix(table: Table, queue: &QueueKey) -> KeyWriter {
     let namespace = id_bytes(&queue.namespace_id).unwrap_or_default();

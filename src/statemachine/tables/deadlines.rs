@@ -4,7 +4,7 @@
 //! that identifies the deadline's owner within the run; [`DeadlineKind`] gives its meaning. The value is a name, such
 //! as a timer's id, or empty.
 
-use super::{prefix_end, KeyReader, KeyWriter, RunKey, Table};
+use super::{KeyReader, KeyWriter, RunKey, Table, prefix_end};
 use crate::slot::SHARD_WIDE;
 use crate::{Fault, Kv, Txn};
 

@@ -9,12 +9,12 @@
 //! | QueueVersions   | all    | (none)                               | empty; exists while the namespace has a Routing |
 //! | Pinned          | data   | name, build id, slot u16, run 16     | empty           |
 
+use proto::Message;
 use proto::everstep::deployment::v1::{Deployment, QueueVersions, StoredRouting};
 use proto::temporal::api::deployment::v1::{VersionMetadata, WorkerDeploymentVersion as Version};
-use proto::Message;
 
 use super::rows::{decode, first_row, read, read_all};
-use super::{id_bytes, prefix_end, KeyWriter, RunKey, Table};
+use super::{KeyWriter, RunKey, Table, id_bytes, prefix_end};
 use crate::slot::SHARD_WIDE;
 use crate::{Fault, Kv, QueueKey, Txn};
 

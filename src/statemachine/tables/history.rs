@@ -1,9 +1,9 @@
 //! History: one row per batch of events, with the key [slot][table][run 16][first event id u64]. The value is an
 //! encoded `temporal.api.history.v1.History`, so concatenated values are a valid longer history.
 
-use prost::encoding::{decode_key, skip_field, DecodeContext};
-use proto::temporal::api::history::v1::{History, HistoryEvent};
+use prost::encoding::{DecodeContext, decode_key, skip_field};
 use proto::Message;
+use proto::temporal::api::history::v1::{History, HistoryEvent};
 
 use super::{KeyReader, RunKey, Table};
 use crate::{Fault, Kv, Txn};
@@ -156,8 +156,8 @@ pub fn batch_at_or_before(kv: &dyn Kv, key: RunKey, event_id: i64) -> Result<Opt
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kv::Visit;
     use crate::MemoryKv;
+    use crate::kv::Visit;
 
     const RUN: RunKey = RunKey { slot: 1, run: [7; 16] };
     /// The first event of each batch, and the id after the last event.

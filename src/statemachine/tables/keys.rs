@@ -1,8 +1,8 @@
 //! Encodes and decodes keys.
 
 use super::{Role, Table};
-use crate::slot::SHARD_WIDE;
 use crate::Fault;
+use crate::slot::SHARD_WIDE;
 
 /// Key of a run: its slot and its run id as 16 bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

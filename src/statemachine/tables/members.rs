@@ -11,7 +11,7 @@ use proto::Message;
 use super::rows::{read, read_all};
 use super::{KeyWriter, Table};
 use crate::slot::SHARD_WIDE;
-use crate::{state, Fault, Kv, Txn};
+use crate::{Fault, Kv, Txn, state};
 
 fn key(table: Table) -> KeyWriter {
     KeyWriter::new(SHARD_WIDE, table)

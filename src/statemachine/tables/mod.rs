@@ -40,12 +40,12 @@ pub use api_keys::{api_key, api_keys, delete_api_key, put_api_key};
 pub use archive::*;
 pub use batches::*;
 pub use callbacks::{callback, callbacks, delete_callback, put_callback};
-pub use catalog::{shape_of, slot_of_key, Role, Table};
+pub use catalog::{Role, Table, shape_of, slot_of_key};
 pub use concurrency::*;
 pub use deadlines::{DeadlineKey, DeadlineKind};
 pub use deployments::*;
-pub use history::{append_batch, batch_at_or_before, event, read_batches, read_batches_up_to, HistoryBatch};
-pub use keys::{id_bytes, id_text, id_time, prefix_end, queue_of_key, queue_of_range, KeyReader, KeyWriter, RunKey};
+pub use history::{HistoryBatch, append_batch, batch_at_or_before, event, read_batches, read_batches_up_to};
+pub use keys::{KeyReader, KeyWriter, RunKey, id_bytes, id_text, id_time, prefix_end, queue_of_key, queue_of_range};
 pub use members::*;
 pub use nexus::*;
 pub use nexus_standalone::*;
@@ -54,7 +54,7 @@ pub use outbox::{
     delete_outbox, is_delivered, last_outbox_id, next_outbox_id, outbox, outbox_after, outbox_floor, put_delivered,
     put_outbox, raise_floor,
 };
-pub use postings::{postings_made, put_postings_made, Posted, Range, Term, Texts, POSTED_TEXT_MAX};
+pub use postings::{POSTED_TEXT_MAX, Posted, Range, Term, Texts, postings_made, put_postings_made};
 pub use quarantine::*;
 pub use ready::ReadyKey;
 pub use rows::*;

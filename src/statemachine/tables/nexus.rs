@@ -8,11 +8,11 @@
 //! | NexusOperation  | data   | [slot][table] run 16, scheduled event id u64          | `Operation` |
 //! | NexusCompletion | data   | [slot][table] run 16, scheduled event id u64          | `Completion` |
 
-use proto::everstep::nexus::v1::{Completion, Endpoint, Operation};
 use proto::Message;
+use proto::everstep::nexus::v1::{Completion, Endpoint, Operation};
 
 use super::rows::{first_row, read, read_all};
-use super::{id_bytes, prefix_end, KeyWriter, RunKey, Table};
+use super::{KeyWriter, RunKey, Table, id_bytes, prefix_end};
 use crate::slot::SHARD_WIDE;
 use crate::{Fault, Kv, Txn};
 

@@ -6,13 +6,13 @@
 //! | OperationRequest   | run 16                        | `StartNexusOperationExecutionRequest` |
 //! | OperationId        | namespace id 16, operation id | `Latest`                              |
 
+use proto::Message;
 use proto::everstep::nexus::v1::Execution;
 use proto::everstep::standalone::v1::Latest;
 use proto::temporal::api::workflowservice::v1::StartNexusOperationExecutionRequest as Request;
-use proto::Message;
 
 use super::rows::read;
-use super::{id_bytes, KeyWriter, RunKey, Table};
+use super::{KeyWriter, RunKey, Table, id_bytes};
 use crate::{Fault, Kv, Txn};
 
 pub fn operation_execution(kv: &dyn Kv, key: RunKey) -> Result<Option<Execution>, Fault> {

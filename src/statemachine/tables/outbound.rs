@@ -5,7 +5,7 @@
 //! The destination comes first, so that the leader can read each destination's requests separately, and an unresponsive
 //! server delays no other.
 
-use super::{prefix_end, KeyReader, KeyWriter, RunKey, Table};
+use super::{KeyReader, KeyWriter, RunKey, Table, prefix_end};
 use crate::slot::SHARD_WIDE;
 use crate::{Effect, Fault, Kv, Txn};
 
@@ -101,7 +101,7 @@ mod tests {
     use proto::Message;
 
     use super::*;
-    use crate::{state, MemoryKv};
+    use crate::{MemoryKv, state};
 
     fn key(destination: &str, ready_time: i64, number: u64) -> CallbackKey {
         CallbackKey { destination: destination.into(), ready_time, run: RunKey { slot: 7, run: [1; 16] }, number }

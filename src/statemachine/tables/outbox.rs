@@ -11,9 +11,9 @@
 use proto::Message;
 
 use super::rows::{decode, read};
-use super::{prefix_end, KeyReader, KeyWriter, Table};
+use super::{KeyReader, KeyWriter, Table, prefix_end};
 use crate::slot::SHARD_WIDE;
-use crate::{state, Fault, Kv, Txn};
+use crate::{Fault, Kv, Txn, state};
 
 fn outbox_key(id: u64) -> Vec<u8> {
     KeyWriter::new(SHARD_WIDE, Table::Outbox).u64(id).done()

@@ -16,9 +16,9 @@
 use proto::Message;
 
 use super::rows::read;
-use super::{prefix_end, KeyWriter, ListId, Place, Table};
+use super::{KeyWriter, ListId, Place, Table, prefix_end};
 use crate::slot::SHARD_WIDE;
-use crate::{state, Fault, Kv, Txn};
+use crate::{Fault, Kv, Txn, state};
 
 /// Maximum bytes of a text in the index. Longer texts are truncated, so a value also finds runs whose text only begins
 /// with it.
@@ -212,11 +212,7 @@ fn places_between(kv: &dyn Kv, from: &[u8], to: &[u8], max: usize) -> Result<Opt
 
 /// Maps the bits of a float to a number that sorts like the float.
 fn in_order(bits: u64) -> u64 {
-    if bits >> 63 == 1 {
-        !bits
-    } else {
-        bits | 1 << 63
-    }
+    if bits >> 63 == 1 { !bits } else { bits | 1 << 63 }
 }
 
 fn made_key() -> Vec<u8> {

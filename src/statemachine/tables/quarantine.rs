@@ -9,11 +9,11 @@
 //!
 //! A parked message has no original key; its arrival time (i64) and its number (u64) take that place.
 
-use proto::everstep::quarantine::v1::{Quarantine, Refusal, Subject, Totals};
 use proto::Message;
+use proto::everstep::quarantine::v1::{Quarantine, Refusal, Subject, Totals};
 
 use super::rows::{decode, first_row, read};
-use super::{id_bytes, prefix_end, KeyWriter, Table};
+use super::{KeyWriter, Table, id_bytes, prefix_end};
 use crate::slot::SHARD_WIDE;
 use crate::{Fault, Kv, Txn};
 

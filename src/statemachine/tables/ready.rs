@@ -11,10 +11,10 @@
 
 use proto::Message;
 
-use super::{id_bytes, id_text, prefix_end, KeyReader, KeyWriter, RunKey, Table};
+use super::{KeyReader, KeyWriter, RunKey, Table, id_bytes, id_text, prefix_end};
 use crate::effect::{QueueKey, TaskType};
 use crate::slot::SHARD_WIDE;
-use crate::{op, state, Fault, Kv, Txn};
+use crate::{Fault, Kv, Txn, op, state};
 
 /// Maximum number of fairness keys per queue that a page considers.
 const LANES_MAX: usize = 1024;
@@ -43,11 +43,7 @@ impl ReadyKey {
     }
 
     fn table(&self) -> Table {
-        if self.lane.is_empty() {
-            Table::Ready
-        } else {
-            Table::Lane
-        }
+        if self.lane.is_empty() { Table::Ready } else { Table::Lane }
     }
 
     fn lane_prefix(&self) -> KeyWriter {

@@ -15,8 +15,8 @@
 
 use proto::Message;
 
-use super::{id_bytes, prefix_end, KeyWriter, RunKey, Table};
-use crate::{state, Fault, Kv, Txn};
+use super::{KeyWriter, RunKey, Table, id_bytes, prefix_end};
+use crate::{Fault, Kv, Txn, state};
 
 pub fn decode<M: Message + Default>(what: &'static str, bytes: &[u8]) -> Result<M, Fault> {
     M::decode(bytes).map_err(|error| Fault::corrupt(what, error))

@@ -6,7 +6,7 @@
 //! A count cannot be divided, so a split gives it to the first child, and the others' counts wrap below zero. Only the
 //! wrapping sum over all shards has a meaning.
 
-use super::{id_bytes, KeyWriter, Table};
+use super::{KeyWriter, Table, id_bytes};
 use crate::slot::SHARD_WIDE;
 use crate::{Fault, Kv, Txn};
 

@@ -7,12 +7,12 @@
 //!
 //! The slot is computed from the schedule id, as if it were a workflow id.
 
-use proto::everstep::schedule::v1::Schedule;
 use proto::Message;
+use proto::everstep::schedule::v1::Schedule;
 
 use super::rows::read;
-use super::{id_bytes, KeyWriter, RunKey, Table};
-use crate::{slot_of, Fault, Kv, Txn};
+use super::{KeyWriter, RunKey, Table, id_bytes};
+use crate::{Fault, Kv, Txn, slot_of};
 
 fn schedule_key(key: RunKey) -> Vec<u8> {
     key.in_table(Table::Schedule).done()

@@ -5,10 +5,10 @@
 //! | Settings  | (none), in the system shard             | settings::Settings  |
 //! | Overrides | [namespace id], or none for the cluster | settings::Overrides |
 
-use proto::everstep::settings::v1::{Overrides, Settings};
 use proto::Message;
+use proto::everstep::settings::v1::{Overrides, Settings};
 
-use super::{read, KeyWriter, Table};
+use super::{KeyWriter, Table, read};
 use crate::slot::SHARD_WIDE;
 use crate::{Fault, Kv, Txn};
 

@@ -6,8 +6,8 @@
 //! | Standby   | (none) | standby::Standby |
 //! | Lineage   | (none) | state::Lineage   |
 
-use proto::everstep::standby::v1::Standby;
 use proto::Message;
+use proto::everstep::standby::v1::Standby;
 
 use super::rows::read;
 use super::{KeyWriter, Table};

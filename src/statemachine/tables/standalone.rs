@@ -8,12 +8,12 @@
 //!
 //! The attempt state is in the `Activity` table, under the same run and scheduled event id 0.
 
+use proto::Message;
 use proto::everstep::standalone::v1::{Definition, Execution, Latest};
 use proto::weight::Shape;
-use proto::Message;
 
 use super::rows::read;
-use super::{id_bytes, KeyWriter, RunKey, Table};
+use super::{KeyWriter, RunKey, Table, id_bytes};
 use crate::{Fault, Kv, Txn};
 
 const EXECUTION: u8 = 0;
@@ -25,11 +25,7 @@ fn part(key: RunKey, part: u8) -> Vec<u8> {
 
 /// Returns the type of the row with this key.
 pub(super) fn shape_of_part(key: &[u8]) -> Shape {
-    if key.last() == Some(&DEFINITION) {
-        Shape::STANDALONE_DEFINITION
-    } else {
-        Shape::STANDALONE
-    }
+    if key.last() == Some(&DEFINITION) { Shape::STANDALONE_DEFINITION } else { Shape::STANDALONE }
 }
 
 pub fn standalone(kv: &dyn Kv, key: RunKey) -> Result<Option<Execution>, Fault> {

@@ -14,9 +14,9 @@
 use proto::Message;
 
 use super::rows::{decode, read, read_all};
-use super::{id_bytes, id_text, prefix_end, KeyWriter, Table};
+use super::{KeyWriter, Table, id_bytes, id_text, prefix_end};
 use crate::slot::SHARD_WIDE;
-use crate::{state, Fault, Kv, QueueKey, Txn};
+use crate::{Fault, Kv, QueueKey, Txn, state};
 
 /// Number of answers kept for retries. A request is retried for up to half a minute, so this suffices for dozens per
 /// second.

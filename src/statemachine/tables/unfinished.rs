@@ -11,7 +11,7 @@ use proto::Message;
 use super::rows::read;
 use super::{KeyWriter, RunKey, Table};
 use crate::slot::SHARD_WIDE;
-use crate::{state, Fault, Kv, Txn};
+use crate::{Fault, Kv, Txn, state};
 
 pub fn cleanup(kv: &dyn Kv, key: RunKey) -> Result<Option<state::Cleanup>, Fault> {
     read(kv, "cleanup row", &key.in_table(Table::Cleanup).done())

@@ -7,9 +7,9 @@
 use proto::Message;
 
 use super::rows::{decode, read};
-use super::{id_bytes, prefix_end, KeyReader, KeyWriter, RunKey, Table};
+use super::{KeyReader, KeyWriter, RunKey, Table, id_bytes, prefix_end};
 use crate::slot::SHARD_WIDE;
-use crate::{state, Fault, Kv, Txn};
+use crate::{Fault, Kv, Txn, state};
 
 /// A list of a namespace. Schedules, batch operations and activities are stored like workflows, with their id as the
 /// workflow id.

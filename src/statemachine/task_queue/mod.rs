@@ -13,8 +13,8 @@ use crate::op::ReservationAnswer;
 use crate::reject::Decided;
 use crate::state::{Activity, ReadyTask, WorkflowTask};
 use crate::tables::ReadyKey;
-use crate::workflow::{task, Run};
-use crate::{concurrency, Context, Effect, QueueKey, Rule, TaskType};
+use crate::workflow::{Run, task};
+use crate::{Context, Effect, QueueKey, Rule, TaskType, concurrency};
 
 /// Default task priority, on a scale from 1 (dispatched first) to 5 (dispatched last).
 const PRIORITY_DEFAULT: u8 = 3;
@@ -36,11 +36,7 @@ fn lane(priority: Option<&Priority>) -> String {
 /// Returns the lane of a run's workflow tasks in its normal queue.
 pub(crate) fn lane_of_run(run: &crate::state::Run) -> String {
     let key = lane(run.priority.as_ref());
-    if run.awaits_place {
-        concurrency::lane::name(&run.workflow_type, &key)
-    } else {
-        key
-    }
+    if run.awaits_place { concurrency::lane::name(&run.workflow_type, &key) } else { key }
 }
 
 /// Returns the priority of an activity. Missing fields come from its workflow.

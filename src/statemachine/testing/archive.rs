@@ -8,10 +8,10 @@
 //! ```
 
 use super::script::{Script, Words};
-use crate::archive::{day_of, op, to_op, Configure, File, FileId, Remove, Requeue, Settle, Settled, Stub};
+use crate::Kv;
+use crate::archive::{Configure, File, FileId, Remove, Requeue, Settle, Settled, Stub, day_of, op, to_op};
 use crate::op::op::Kind;
 use crate::tables::{self, WaitingKey};
-use crate::Kv;
 
 /// Returns the op that settles at most `max` of a namespace's waiting runs, from `first` on. Without a file it releases them.
 pub fn settle(kv: &dyn Kv, first: WaitingKey, max: usize, file: Option<u64>) -> Kind {

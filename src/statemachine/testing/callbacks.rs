@@ -1,10 +1,10 @@
 //! Script commands for completion callbacks.
 
-use proto::temporal::api::common::v1::callback::{Nexus, Variant};
 use proto::temporal::api::common::v1::Callback;
+use proto::temporal::api::common::v1::callback::{Nexus, Variant};
 
 use super::script::{Script, Words};
-use crate::op::{op::Kind, SettleCallback};
+use crate::op::{SettleCallback, op::Kind};
 use crate::tables::{self, CallbackKey};
 use crate::workflow::Run;
 

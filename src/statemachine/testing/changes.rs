@@ -2,7 +2,7 @@
 
 use proto::temporal::api::common::v1::{Priority, WorkflowExecution};
 use proto::temporal::api::enums::v1::{ResetReapplyExcludeType, ResetReapplyType};
-use proto::temporal::api::workflow::v1::{post_reset_operation, PostResetOperation, WorkflowExecutionOptions};
+use proto::temporal::api::workflow::v1::{PostResetOperation, WorkflowExecutionOptions, post_reset_operation};
 use proto::temporal::api::workflowservice::v1::{
     PauseWorkflowExecutionRequest, ResetWorkflowExecutionRequest, UnpauseWorkflowExecutionRequest,
     UpdateWorkflowExecutionOptionsRequest,

@@ -3,12 +3,12 @@
 use proto::temporal::api::command::v1::{command::Attributes, *};
 use proto::temporal::api::common::v1::{ActivityType, RetryPolicy, WorkflowExecution, WorkflowType};
 use proto::temporal::api::enums::v1::{CommandType, ParentClosePolicy};
-use proto::temporal::api::failure::v1::{failure::FailureInfo, Failure};
+use proto::temporal::api::failure::v1::{Failure, failure::FailureInfo};
 use proto::temporal::api::taskqueue::v1::TaskQueue;
 
 use super::script::seconds;
 use super::{nexus, properties};
-use crate::time::{duration, SECOND};
+use crate::time::{SECOND, duration};
 
 /// Parses `start-timer=t:10s`, `schedule=a`, `complete` … as a command.
 #[expect(clippy::too_many_lines, reason = "one arm for each kind, none of them long")]

@@ -16,18 +16,18 @@ use proto::everstep::deployment::v1::{
 };
 use proto::temporal::api::deployment::v1::WorkerDeploymentOptions;
 use proto::temporal::api::enums::v1::{VersioningBehavior as Behavior, WorkerVersioningMode};
+use proto::temporal::api::workflow::v1::VersioningOverride;
 use proto::temporal::api::workflow::v1::versioning_override::{
     OneTimeOverride, Override, PinnedOverride, PinnedOverrideBehavior,
 };
-use proto::temporal::api::workflow::v1::VersioningOverride;
 
 use super::leader_state::LeaderState;
 use super::script::{Script, Words};
 use crate::deployment::reroute::misrouted;
-use crate::deployment::{route, version, Version};
-use crate::op::op::Kind;
+use crate::deployment::{Version, route, version};
 use crate::op::TaskRef;
-use crate::{tables, TaskType};
+use crate::op::op::Kind;
+use crate::{TaskType, tables};
 
 const NAME: &str = "d";
 

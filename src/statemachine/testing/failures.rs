@@ -13,9 +13,9 @@ use proto::everstep::quarantine::v1::Release;
 
 use super::script::{Script, Words};
 use crate::limits::Limits;
-use crate::op::{op::Kind, AckOutbox, Proposal, Resync};
-use crate::quarantine::{describe, Refusal, Subject};
-use crate::{apply, op_metadata, tables, MemoryKv, Txn};
+use crate::op::{AckOutbox, Proposal, Resync, op::Kind};
+use crate::quarantine::{Refusal, Subject, describe};
+use crate::{MemoryKv, Txn, apply, op_metadata, tables};
 
 /// Runs a script line. Returns false if its verb does not belong to this module.
 pub(super) fn step(script: &mut Script, verb: &str, words: &Words<'_>) -> bool {

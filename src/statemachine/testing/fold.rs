@@ -1,13 +1,13 @@
 //! Checks that folding a run's history through `evolve` gives its stored state again.
 
-use proto::temporal::api::history::v1::HistoryEvent;
 use proto::Message;
+use proto::temporal::api::history::v1::HistoryEvent;
 
 use crate::state::update::Stage;
 use crate::state::workflow_task::Type;
 use crate::state::{Activity, Callback, Child, Run as Row, Timer, Update};
 use crate::tables::{self, Table};
-use crate::workflow::{evolve, pause_info, problems, Run};
+use crate::workflow::{Run, evolve, pause_info, problems};
 use crate::{MemoryKv, Txn};
 
 /// The part of a run's state that its history determines: the run row and pending entities, without eventless state.

@@ -7,11 +7,11 @@ use super::leader_state::LeaderState;
 use crate::limits::Limits;
 use crate::op::op::Kind;
 use crate::op::{
-    answer, AckOutbox, Answer, Deliver, NamespaceMetadata, Op, Poller, Proposal, StartTask, TaskRef, TimeAndSeed,
+    AckOutbox, Answer, Deliver, NamespaceMetadata, Op, Poller, Proposal, StartTask, TaskRef, TimeAndSeed, answer,
 };
 use crate::tables::DeadlineKey;
 use crate::time::DAY;
-use crate::{apply, tables, Effect, Fault, Format, MemoryKv, Outcome, TaskType, Txn};
+use crate::{Effect, Fault, Format, MemoryKv, Outcome, TaskType, Txn, apply, tables};
 
 /// 2026-01-01T00:00:00Z.
 pub const START: i64 = 1_767_225_600 * crate::time::SECOND;

@@ -16,10 +16,10 @@ use proto::temporal::api::workflowservice::v1::{
 };
 
 use super::print;
-use super::script::{seconds, Script, Words};
+use super::script::{Script, Words, seconds};
 use crate::op::{answer, op::Kind};
-use crate::time::{duration, SECOND};
-use crate::{op, state, tables, TaskType};
+use crate::time::{SECOND, duration};
+use crate::{TaskType, op, state, tables};
 
 /// The position that `change-retention … from` continues from.
 #[derive(Default)]

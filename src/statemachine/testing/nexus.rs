@@ -21,7 +21,7 @@ use proto::temporal::api::failure::v1::{Failure, NexusHandlerFailureInfo};
 use proto::temporal::api::history::v1::history_event;
 
 use super::callbacks::run;
-use super::script::{seconds, Script, Words};
+use super::script::{Script, Words, seconds};
 use crate::nexus::operation;
 use crate::tables::{self, NexusKey};
 use crate::time::duration;

@@ -8,11 +8,11 @@
 
 use std::collections::BTreeMap;
 
-use super::script::{Script, Words};
 use super::Harness;
+use super::script::{Script, Words};
 use crate::activity::transitions::is_started;
 use crate::concurrency::op::Kind;
-use crate::concurrency::{self, queue_of, BeginEpoch, CopyTypes, Execution, ACTIVITIES};
+use crate::concurrency::{self, ACTIVITIES, BeginEpoch, CopyTypes, Execution, queue_of};
 use crate::deployment::version::task_queue_of;
 use crate::op::{self, StartTask, TaskRef};
 use crate::state::{Activity, Run};

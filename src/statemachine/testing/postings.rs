@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::Harness;
-use crate::tables::{postings_made, Table, VisibleKey};
+use crate::tables::{Table, VisibleKey, postings_made};
 use crate::visibility::postings::keys;
 use crate::{MemoryKv, Rule};
 

@@ -6,7 +6,7 @@ use proto::temporal::api::history::v1::{HistoryEvent, WorkflowExecutionOptionsUp
 use proto::temporal::api::taskqueue::v1::RateLimitConfig;
 
 use super::{batches, schedules, standalone};
-use crate::op::{answer, Answer};
+use crate::op::{Answer, answer};
 use crate::text::pascal_case;
 use crate::{Effect, TaskType};
 

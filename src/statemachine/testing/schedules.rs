@@ -12,7 +12,7 @@
 //! ```
 //! Times are relative to the current time. A schedule starts the workflow `w` of type `T` on the queue `q`.
 
-use proto::everstep::schedule::v1::{answer, op::Kind, Answer, Create, Delete, Op, Patch, Resume, Suspend, Update};
+use proto::everstep::schedule::v1::{Answer, Create, Delete, Op, Patch, Resume, Suspend, Update, answer, op::Kind};
 use proto::temporal::api::common::v1::{Payload, Payloads, WorkflowType};
 use proto::temporal::api::enums::v1::{ScheduleOverlapPolicy, WorkflowExecutionStatus as Status};
 use proto::temporal::api::schedule::v1::schedule_action::Action;
@@ -24,9 +24,9 @@ use proto::temporal::api::taskqueue::v1::TaskQueue;
 use proto::temporal::api::workflow::v1::NewWorkflowExecutionInfo;
 use proto::temporal::api::workflowservice::v1::{CreateScheduleRequest, PatchScheduleRequest, UpdateScheduleRequest};
 
-use super::script::{seconds, Script, Words};
+use super::script::{Script, Words, seconds};
 use crate::op::op::Kind as OpKind;
-use crate::schedule::{spec, upcoming, Schedule};
+use crate::schedule::{Schedule, spec, upcoming};
 use crate::tables;
 use crate::time::{duration, timestamp};
 use crate::time_zones::examples;

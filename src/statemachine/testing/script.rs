@@ -33,16 +33,16 @@ use proto::temporal::api::workflowservice::v1::*;
 use super::commands::command;
 use super::harness::Mode;
 use super::{
-    batches, callbacks, changes, deployments, failures, fold, namespaces, nexus, postings, print, properties,
-    schedules, standalone, updates, Harness,
+    Harness, batches, callbacks, changes, deployments, failures, fold, namespaces, nexus, postings, print, properties,
+    schedules, standalone, updates,
 };
 use crate::deployment::version::queue_name;
 use crate::limits::Limits;
 use crate::op::op::Kind;
-use crate::op::{answer, Answer, TaskRef};
+use crate::op::{Answer, TaskRef, answer};
 use crate::tables::DeadlineKey;
-use crate::time::{duration, SECOND};
-use crate::{op, Format, Outcome, TaskType};
+use crate::time::{SECOND, duration};
+use crate::{Format, Outcome, TaskType, op};
 
 /// A running script.
 pub struct Script {

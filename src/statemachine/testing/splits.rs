@@ -8,7 +8,7 @@ use crate::op::Proposal;
 use crate::slot::SLOTS;
 use crate::state::{SlotRange, Split};
 use crate::tables::{self, Access, ShardRow, Table};
-use crate::{split, Txn};
+use crate::{Txn, split};
 
 /// If an op has changed the rows of one slot, applies it again on a child that has no other slot. Panics unless the child
 /// ends with the same rows of that slot.

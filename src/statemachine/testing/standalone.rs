@@ -12,18 +12,18 @@
 //! ```
 
 use prost_types::FieldMask;
-use proto::everstep::standalone::v1::{self as standalone, answer, op::Kind as Op, Answer, Execution};
-use proto::temporal::api::activity::v1::{activity_execution_outcome::Value, ActivityOptions};
+use proto::Message;
+use proto::everstep::standalone::v1::{self as standalone, Answer, Execution, answer, op::Kind as Op};
+use proto::temporal::api::activity::v1::{ActivityOptions, activity_execution_outcome::Value};
 use proto::temporal::api::common::v1::{ActivityType, RetryPolicy};
 use proto::temporal::api::taskqueue::v1::TaskQueue;
 use proto::temporal::api::workflowservice::v1 as service;
-use proto::Message;
 
-use super::script::{seconds, Script, Words};
-use crate::op::{op::Kind, CompleteActivity, TaskRef};
-use crate::tables::{self, List, RunKey, Table, VisibleKey};
-use crate::time::{duration, nanos_or_zero, SECOND};
+use super::script::{Script, Words, seconds};
 use crate::TaskType;
+use crate::op::{CompleteActivity, TaskRef, op::Kind};
+use crate::tables::{self, List, RunKey, Table, VisibleKey};
+use crate::time::{SECOND, duration, nanos_or_zero};
 
 /// Runs a script line. Returns false if its verb is not a standalone activity command.
 pub(super) fn step(script: &mut Script, verb: &str, words: &Words<'_>) -> bool {

@@ -1,15 +1,15 @@
 //! Script commands for updates.
 
 use prost::Name;
-use proto::temporal::api::protocol::v1::Message;
-use proto::temporal::api::update::v1::{outcome, Acceptance, Input, Meta, Outcome, Rejection, Request, Response};
-use proto::temporal::api::workflowservice::v1::UpdateWorkflowExecutionRequest;
 use proto::Message as _;
+use proto::temporal::api::protocol::v1::Message;
+use proto::temporal::api::update::v1::{Acceptance, Input, Meta, Outcome, Rejection, Request, Response, outcome};
+use proto::temporal::api::workflowservice::v1::UpdateWorkflowExecutionRequest;
 
 use super::script::{Script, Words};
 use crate::op::{self, op::Kind};
 use crate::reject::Stop;
-use crate::update::outcome::{of_admitted, Progress};
+use crate::update::outcome::{Progress, of_admitted};
 use crate::workflow::run;
 
 fn id<'l>(words: &Words<'l>) -> &'l str {

@@ -24,9 +24,9 @@ mod zone;
 
 use proto::everstep::time_zones::v1::Op;
 pub use rules::Rules;
-pub(crate) use zone::{Span, Zone, REACH};
+pub(crate) use zone::{REACH, Span, Zone};
 
-use crate::op::{answer, Done};
+use crate::op::{Done, answer};
 use crate::reject::Decided;
 use crate::{Context, Reject};
 

@@ -7,7 +7,7 @@
 use super::rows;
 use crate::reject::Decided;
 use crate::tables::{DeadlineKey, DeadlineKind, List, RunKey};
-use crate::{resync, Context};
+use crate::{Context, resync};
 
 /// The entity of this scan's deadlines.
 pub const ENTITY: i64 = 1;

@@ -7,8 +7,8 @@
 //! | 2                         | the next key of the table `Visible`, while schedules are planned again |
 
 use bytes::Bytes;
-use proto::everstep::time_zones::v1::{Edition, Zone};
 use proto::Message;
+use proto::everstep::time_zones::v1::{Edition, Zone};
 
 use super::database;
 use crate::slot::SHARD_WIDE;

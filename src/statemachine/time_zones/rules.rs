@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use chrono_tz::TZ_VARIANTS;
 
-use super::{rows, Zone};
+use super::{Zone, rows};
 use crate::text::truncate;
-use crate::{tables, Context, Fault, Format, Kv, Rule};
+use crate::{Context, Fault, Format, Kv, Rule, tables};
 
 const SUGGESTIONS_MAX: usize = 3;
 

@@ -4,9 +4,9 @@ use proto::everstep::time_zones::v1::Zone as File;
 
 use super::examples::{op, tzif};
 use super::*;
+use crate::Format;
 use crate::op::op::Kind;
 use crate::testing::Harness;
-use crate::Format;
 
 /// Proposes a database, and returns "ok" or the reason for the refusal.
 fn propose(harness: &mut Harness, op: Op) -> String {

@@ -11,14 +11,14 @@ use proto::temporal::api::history::v1::{
     TimerCanceledEventAttributes, TimerFiredEventAttributes, TimerStartedEventAttributes,
 };
 
+use crate::Context;
 use crate::reject::Decided;
 use crate::state::Timer;
 use crate::tables::{self, DeadlineKey, DeadlineKind};
-use crate::time::{duration, nanos_of, TIMEOUT_MAX};
-use crate::workflow::commands::{check_id, missing_attributes, Refused};
+use crate::time::{TIMEOUT_MAX, duration, nanos_of};
+use crate::workflow::commands::{Refused, check_id, missing_attributes};
 use crate::workflow::run::Extras;
-use crate::workflow::{buffer, task, Run};
-use crate::Context;
+use crate::workflow::{Run, buffer, task};
 
 pub fn start(
     ctx: &mut Context<'_, '_>,
@@ -84,7 +84,7 @@ pub fn cancel(
             None => {
                 return Err(bad(format!(
                     "invalid history builder state for action: add-timer-canceled-event, TimerID: {timer_id}"
-                )))
+                )));
             }
         },
     };

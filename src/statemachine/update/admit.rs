@@ -6,12 +6,12 @@ use proto::temporal::api::update::v1::Request;
 use proto::temporal::api::workflowservice::v1::UpdateWorkflowExecutionRequest;
 
 use crate::callback::of_update;
-use crate::op::{answer, UpdateAnswer};
-use crate::reject::{code, Decided};
-use crate::state::update::Stage;
+use crate::op::{UpdateAnswer, answer};
+use crate::reject::{Decided, code};
 use crate::state::Update;
-use crate::workflow::{run, task, Run};
-use crate::{checked, tables, Context, Fault, Reject, Rule};
+use crate::state::update::Stage;
+use crate::workflow::{Run, run, task};
+use crate::{Context, Fault, Reject, Rule, checked, tables};
 
 /// Updates are rejected once the workflow task has reached this attempt, because the workflow is making no progress.
 const FAILING_ATTEMPTS: i32 = 3;

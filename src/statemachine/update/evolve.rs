@@ -11,7 +11,7 @@ use crate::callback::of_update;
 use crate::state::update::Stage;
 use crate::state::{RequestIdInfo, Update};
 use crate::workflow::Run;
-use crate::{tables, Fault, Format, Rule, Txn};
+use crate::{Fault, Format, Rule, Txn, tables};
 
 /// Maximum length of an update's request id that the run's row keeps. SDKs send UUIDs.
 const REQUEST_ID_BYTES_MAX: usize = 64;

@@ -2,6 +2,7 @@
 //! task. Messages that commands refer to are handled in command order, and the remaining messages afterwards.
 
 use prost::Name;
+use proto::Message as _;
 use proto::temporal::api::enums::v1::WorkflowTaskFailedCause as Cause;
 use proto::temporal::api::failure::v1::Failure;
 use proto::temporal::api::history::v1::history_event::Attributes;
@@ -11,16 +12,15 @@ use proto::temporal::api::history::v1::{
 use proto::temporal::api::protocol::v1::Message;
 use proto::temporal::api::update::v1::{Acceptance, Rejection, Request, Response};
 use proto::weight::Shape;
-use proto::Message as _;
 
 use super::{admit, in_flight, outcome, refuse};
 use crate::reject::Decided;
-use crate::state::update::Stage;
 use crate::state::Update;
-use crate::workflow::commands::{properties::check_blob, Refused};
-use crate::workflow::run::Extras;
+use crate::state::update::Stage;
 use crate::workflow::Run;
-use crate::{tables, Context, Rule};
+use crate::workflow::commands::{Refused, properties::check_blob};
+use crate::workflow::run::Extras;
+use crate::{Context, Rule, tables};
 
 /// A workflow task's protocol messages that have not been handled yet.
 #[derive(Debug, Default)]
@@ -116,7 +116,7 @@ fn apply(ctx: &mut Context<'_, '_>, run: &mut Run, message: &Message) -> Result<
             return Err(bad(format!(
                 "update {id} wasn't found on the server. This is most likely a transient error which will be resolved \
                  automatically by retries"
-            )))
+            )));
         }
     };
     if !run.is_open() && !matches!(body, Body::Rejection(_)) {

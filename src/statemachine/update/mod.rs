@@ -19,10 +19,10 @@ pub mod with_start;
 
 use crate::callback::of_update;
 use crate::reject::Decided;
-use crate::state::update::Stage;
 use crate::state::Update;
-use crate::workflow::{task, Run};
-use crate::{tables, Context, Fault, Kv, Rule};
+use crate::state::update::Stage;
+use crate::workflow::{Run, task};
+use crate::{Context, Fault, Kv, Rule, tables};
 
 /// Number of rejected and aborted updates whose rows a run keeps.
 const REFUSED_MAX: usize = 16;

@@ -1,11 +1,11 @@
 //! The state of an update as its callers see it.
 
-use proto::temporal::api::failure::v1::{failure::FailureInfo, ApplicationFailureInfo, Failure};
+use proto::temporal::api::failure::v1::{ApplicationFailureInfo, Failure, failure::FailureInfo};
 use proto::temporal::api::history::v1::history_event::Attributes;
-use proto::temporal::api::update::v1::{outcome::Value, Outcome, Request};
+use proto::temporal::api::update::v1::{Outcome, Request, outcome::Value};
 
 use super::admit;
-use crate::reject::{code, Decided};
+use crate::reject::{Decided, code};
 use crate::state::update::Stage;
 use crate::state::{self, Update};
 use crate::tables::{self, RunKey};

@@ -9,12 +9,12 @@ use proto::temporal::api::workflowservice::v1::StartWorkflowExecutionRequest;
 
 use super::admit;
 use crate::deployment::overrides;
-use crate::op::{answer, NamespaceMetadata, StartWorkflowAnswer, UpdateWithStartAnswer};
+use crate::op::{NamespaceMetadata, StartWorkflowAnswer, UpdateWithStartAnswer, answer};
 use crate::reject::{Decided, Stop};
 use crate::state::update::Stage;
 use crate::workflow::start::{self, Admitted, Policies};
-use crate::workflow::{retried_calls, run, terminate, Run};
-use crate::{checked, op, tables, Context, Reject};
+use crate::workflow::{Run, retried_calls, run, terminate};
+use crate::{Context, Reject, checked, op, tables};
 
 pub fn decide(ctx: &mut Context<'_, '_>, op: checked::UpdateWithStart<'_>) -> Decided<answer::Kind> {
     let checked::UpdateWithStart { namespace, start: request, update: sent, .. } = op;

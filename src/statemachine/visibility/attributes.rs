@@ -2,9 +2,9 @@
 //! requests and the state machine validates attributes in commands, with the same error messages.
 
 use bytes::Bytes;
+use proto::Message;
 use proto::temporal::api::common::v1::{Payload, SearchAttributes};
 use proto::temporal::api::enums::v1::IndexedValueType as Type;
-use proto::Message;
 use serde_json::Value;
 
 use crate::limits::Limits;

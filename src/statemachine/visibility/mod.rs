@@ -11,7 +11,7 @@ use crate::deployment::evolve::count_pin;
 use crate::state::{Run as Row, Visible};
 use crate::tables::{List, VisibleKey};
 use crate::time::{duration, timestamp, timestamp_if_set};
-use crate::workflow::{keywords, Run};
+use crate::workflow::{Run, keywords};
 use crate::{Context, Fault, Rule};
 
 /// Writes a run's visibility row. When the run closes, the row moves from the open to the closed part of the list.

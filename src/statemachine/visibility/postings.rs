@@ -10,13 +10,13 @@ use proto::temporal::api::common::v1::Payload;
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use serde_json::Value;
 
-use crate::op::{answer, MakePostings, SweepAnswer};
+use crate::op::{MakePostings, SweepAnswer, answer};
 use crate::quarantine;
 use crate::reject::Decided;
 use crate::state::{PostingsMade, Visible};
 use crate::tables::{self, ListId, Posted, Term, VisibleKey};
 use crate::workflow::evolve::is_null;
-use crate::{rfc3339, Context, Fault, Txn};
+use crate::{Context, Fault, Txn, rfc3339};
 
 /// Maximum number of rows that one op indexes, and the number of postings after which it stops.
 const PAGE_MAX: u32 = 1024;

@@ -7,14 +7,14 @@
 
 use std::collections::BTreeMap;
 
-use proto::temporal::api::history::v1::history_event::Attributes;
-use proto::temporal::api::history::v1::HistoryEvent;
-use proto::weight::Shape;
 use proto::Message;
+use proto::temporal::api::history::v1::HistoryEvent;
+use proto::temporal::api::history::v1::history_event::Attributes;
+use proto::weight::Shape;
 
-use super::{events, signal, Run};
+use super::{Run, events, signal};
 use crate::reject::Decided;
-use crate::{state, tables, Context, Format, Rule};
+use crate::{Context, Format, Rule, state, tables};
 
 /// Bytes that a buffered event counts for per unit of weight (`proto::weight`). An event with many small parts thus
 /// counts as larger than its encoding, because one entry must decode all buffered events.

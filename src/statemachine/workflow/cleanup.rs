@@ -9,9 +9,9 @@
 
 use super::Run;
 use crate::reject::Decided;
-use crate::state::{self, cleanup::Step, Cleanup};
+use crate::state::{self, Cleanup, cleanup::Step};
 use crate::tables::{self, DeadlineKey, DeadlineKind, KeyWriter, Table};
-use crate::{activity, child, nexus, paging, timer, Context, Fault};
+use crate::{Context, Fault, activity, child, nexus, paging, timer};
 
 /// Applies the parent close policies to the children of a closed run.
 pub fn end_children(ctx: &mut Context<'_, '_>, run: &Run) -> Decided<()> {

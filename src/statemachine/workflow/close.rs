@@ -1,14 +1,14 @@
 //! Steps that all ways of closing a run share.
 
 use proto::temporal::api::enums::v1::{ContinueAsNewInitiator, WorkflowTaskFailedCause as Cause};
-use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::WorkflowExecutionTerminatedEventAttributes;
+use proto::temporal::api::history::v1::history_event::Attributes;
 
 use super::run::Extras;
 use super::start::{self, NewRun};
-use super::{buffer, cleanup, retention, task, Run};
+use super::{Run, buffer, cleanup, retention, task};
 use crate::reject::Decided;
-use crate::{callback, child, concurrency, schedule, update, Context, Ending, Rule};
+use crate::{Context, Ending, Rule, callback, child, concurrency, schedule, update};
 
 /// Identity in events that the server itself causes.
 pub const SERVER_IDENTITY: &str = "history-service";
@@ -147,9 +147,9 @@ pub fn enforce_buffer_limits(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decide
 
 #[cfg(test)]
 mod tests {
-    use crate::testing::{script, Harness};
-    use crate::time::SECOND;
     use crate::Format;
+    use crate::testing::{Harness, script};
+    use crate::time::SECOND;
 
     /// Returns the attempt and the timeout of the workflow task after five tasks that too many signals have ended.
     fn task_after_bursts(format: Format) -> (i32, i64) {

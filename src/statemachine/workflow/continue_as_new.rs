@@ -1,24 +1,24 @@
 //! Continue-as-new: closes the run and starts its chain's next run in the same write.
 
+use proto::Message;
 use proto::temporal::api::command::v1::ContinueAsNewWorkflowExecutionCommandAttributes;
 use proto::temporal::api::enums::v1::{ContinueAsNewInitiator, WorkflowTaskFailedCause as Cause};
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::{
     WorkflowExecutionContinuedAsNewEventAttributes, WorkflowExecutionStartedEventAttributes,
 };
-use proto::Message;
 
-use super::commands::{check_length, missing_attributes, properties, Refused, Scope};
+use super::commands::{Refused, Scope, check_length, missing_attributes, properties};
 use super::run::Extras;
 use super::start::{self, NewRun};
-use super::{task, Run};
+use super::{Run, task};
 use crate::activity::options::{check_names_of_run, refuse_internal_queue};
 use crate::deployment::inherit;
 use crate::op::NamespaceMetadata;
 use crate::reject::Decided;
 use crate::time::{duration, duration_if_set, nanos_or_zero, timestamp};
 use crate::visibility::attributes;
-use crate::{callback, retry_policy, Context, Rule};
+use crate::{Context, Rule, callback, retry_policy};
 
 const COMMAND: &str = "ContinueAsNewWorkflowExecution";
 

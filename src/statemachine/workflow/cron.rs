@@ -7,8 +7,8 @@ use chrono::{DateTime, Datelike, NaiveDate};
 use crate::budget::Budget;
 use crate::reject::Decided;
 use crate::time::SECOND;
-use crate::time_zones::{Rules, Zone, REACH};
-use crate::{duration, legacy, Context, Fault, Format, Reject, Rule};
+use crate::time_zones::{REACH, Rules, Zone};
+use crate::{Context, Fault, Format, Reject, Rule, duration, legacy};
 
 /// Number of days searched for a schedule's next time. A schedule with no match in five years (such as 30 February) has
 /// no next time.

@@ -4,12 +4,12 @@ use proto::temporal::api::enums::v1::WorkflowExecutionStatus as Status;
 use proto::temporal::api::history::v1::WorkflowExecutionTerminatedEventAttributes;
 
 use super::run::Extras;
-use super::{cleanup, close, retention, task, Run};
-use crate::op::{answer, Done};
+use super::{Run, cleanup, close, retention, task};
+use crate::op::{Done, answer};
 use crate::reject::Decided;
 use crate::time::SECOND;
-use crate::{archive, callback, checked, child, quarantine, tables, visibility};
 use crate::{Context, Effect, Rule};
+use crate::{archive, callback, checked, child, quarantine, tables, visibility};
 
 const REASON: &str = "Delete workflow execution";
 /// Time for which a deleted run is kept, if the caller of a Nexus operation is waiting for its outcome.

@@ -13,10 +13,10 @@ use proto::temporal::api::history::v1::{
     WorkflowTaskScheduledEventAttributes,
 };
 
-use super::{options, pause_info, task, versions, Run};
+use super::{Run, options, pause_info, task, versions};
 use crate::state::{Parent, PauseInfo, Timer, WorkflowTask};
 use crate::time::{nanos_of_timestamp, nanos_or_zero};
-use crate::{activity, callback, child, deployment, external, nexus, tables, update, Fault, Format, Rule, Txn};
+use crate::{Fault, Format, Rule, Txn, activity, callback, child, deployment, external, nexus, tables, update};
 
 #[expect(clippy::too_many_lines, reason = "one arm for each kind, none of them long")]
 pub fn apply(txn: &mut Txn<'_>, format: Format, run: &mut Run, event: &HistoryEvent) -> Result<(), Fault> {

@@ -1,10 +1,10 @@
 //! Counts the payloads that a run's events keep in the application's own storage.
 
-use proto::temporal::api::common::v1::payload::ExternalPayloadDetails;
+use proto::Message;
 use proto::temporal::api::common::v1::SearchAttributes;
+use proto::temporal::api::common::v1::payload::ExternalPayloadDetails;
 use proto::temporal::api::history::v1::HistoryEvent;
 use proto::weight::Shape;
-use proto::Message;
 
 use super::keywords::payload;
 use crate::state::Run;

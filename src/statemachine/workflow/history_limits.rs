@@ -1,7 +1,7 @@
 //! Terminates runs whose history exceeds the size or event count limit. The request that crossed the limit gets an
 //! error, but its writes stay.
 
-use super::{close, Run};
+use super::{Run, close};
 use crate::op::answer;
 use crate::reject::Decided;
 use crate::{Context, Reject, Rule};

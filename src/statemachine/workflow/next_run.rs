@@ -3,18 +3,18 @@
 
 use proto::temporal::api::common::v1::Payloads;
 use proto::temporal::api::enums::v1::{ContinueAsNewInitiator as Initiator, RetryState, TimeoutType};
-use proto::temporal::api::failure::v1::{failure::FailureInfo, Failure, TimeoutFailureInfo};
+use proto::temporal::api::failure::v1::{Failure, TimeoutFailureInfo, failure::FailureInfo};
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::{HistoryEvent, WorkflowExecutionStartedEventAttributes};
 
 use super::continue_as_new::{inherited, metadata_of, wait_before_next_run};
 use super::run::Extras;
 use super::start::NewRun;
-use super::{cron, Run};
+use super::{Run, cron};
 use crate::deployment::inherit;
 use crate::reject::Decided;
 use crate::time::duration;
-use crate::{retry_policy, tables, Context, Fault, Rule};
+use crate::{Context, Fault, Rule, retry_policy, tables};
 
 /// The next step after a run has failed or timed out.
 #[expect(clippy::large_enum_variant, reason = "few of these exist at a time")]

@@ -2,16 +2,16 @@
 
 use proto::temporal::api::common::v1::Priority;
 use proto::temporal::api::enums::v1::VersioningBehavior;
-use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::WorkflowExecutionOptionsUpdatedEventAttributes;
-use proto::temporal::api::workflow::v1::{versioning_override, VersioningOverride, WorkflowExecutionOptions};
+use proto::temporal::api::history::v1::history_event::Attributes;
+use proto::temporal::api::workflow::v1::{VersioningOverride, WorkflowExecutionOptions, versioning_override};
 
 use super::run::Extras;
-use super::{close, task, Run};
+use super::{Run, close, task};
 use crate::deployment::{self, overrides, version};
-use crate::op::{answer, UpdateWorkflowOptionsAnswer};
+use crate::op::{UpdateWorkflowOptionsAnswer, answer};
 use crate::reject::Decided;
-use crate::{activity, checked, Context, Format, Reject, Rule};
+use crate::{Context, Format, Reject, Rule, activity, checked};
 
 const OPTIONS_MESSAGE: &str = "temporal.api.workflow.v1.WorkflowExecutionOptions";
 

@@ -12,10 +12,10 @@ use proto::temporal::api::history::v1::{
 };
 
 use super::run::Extras;
-use super::{close, pause_info, task, Run};
-use crate::op::{answer, Done};
+use super::{Run, close, pause_info, task};
+use crate::op::{Done, answer};
 use crate::reject::Decided;
-use crate::{activity, checked, Context, Reject};
+use crate::{Context, Reject, activity, checked};
 
 pub fn pause(ctx: &mut Context<'_, '_>, op: checked::PauseWorkflow<'_>) -> Decided<answer::Kind> {
     let checked::PauseWorkflow { namespace, request, .. } = op;

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeSet;
 
-use super::keywords::keyword_list_payload;
 use super::Run;
+use super::keywords::keyword_list_payload;
 use crate::reject::Decided;
-use crate::{tables, Context, Rule};
+use crate::{Context, Rule, tables};
 
 pub const ATTRIBUTE: &str = "TemporalPauseInfo";
 const TYPE_PREFIX: &str = "property:activityType=";

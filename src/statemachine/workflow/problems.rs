@@ -1,8 +1,8 @@
 //! Maintains the search attribute for finding workflows whose tasks keep failing or timing out (Temporal:
 //! mutable_state_impl.go, UpdateReportedProblemsSearchAttribute). No event records it.
 
-use super::keywords::keyword_list_payload;
 use super::Run;
+use super::keywords::keyword_list_payload;
 use crate::text::pascal_case;
 use crate::{Context, Rule};
 
@@ -59,8 +59,8 @@ pub fn clear(ctx: &Context<'_, '_>, run: &mut Run) {
 #[cfg(test)]
 mod tests {
     use super::ATTRIBUTE;
-    use crate::testing::{script, Harness};
     use crate::Format;
+    use crate::testing::{Harness, script};
 
     /// Runs a test script, and returns the value of TemporalReportedProblems after each of its lines.
     fn values(format: Format, lines: &str) -> Vec<String> {

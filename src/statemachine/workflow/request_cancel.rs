@@ -1,13 +1,13 @@
 //! Requests the cancellation of a workflow. Repeated requests and requests to closed runs succeed without any effect.
 
-use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::WorkflowExecutionCancelRequestedEventAttributes;
+use proto::temporal::api::history::v1::history_event::Attributes;
 
 use super::run::Extras;
-use super::{close, task, Run};
-use crate::op::{answer, Done};
+use super::{Run, close, task};
+use crate::op::{Done, answer};
 use crate::reject::Decided;
-use crate::{checked, Context, Reject};
+use crate::{Context, Reject, checked};
 
 pub fn decide(ctx: &mut Context<'_, '_>, op: checked::RequestCancelWorkflow<'_>) -> Decided<answer::Kind> {
     let checked::RequestCancelWorkflow { namespace, request, .. } = op;

@@ -1,12 +1,12 @@
 //! Retention: closed runs are kept for the retention of their namespace, and until they are archived, and then deleted.
 
-use super::{delete, Run};
-use crate::op::{answer, ChangeRetention, SweepAnswer};
+use super::{Run, delete};
+use crate::op::{ChangeRetention, SweepAnswer, answer};
 use crate::reject::Decided;
 use crate::retention::spared_until;
 use crate::state::NamespaceHere;
 use crate::tables::{self, DeadlineKey, DeadlineKind, List};
-use crate::{archive, paging, quarantine, Context};
+use crate::{Context, archive, paging, quarantine};
 
 /// Maximum number of runs that one op examines.
 const PAGE_MAX: u32 = 1024;

@@ -8,7 +8,7 @@
 
 use proto::temporal::api::workflowservice::v1::StartWorkflowExecutionRequest;
 
-use super::{run, Run};
+use super::{Run, run};
 use crate::reject::Decided;
 use crate::time::SECOND;
 use crate::{Context, Rule};

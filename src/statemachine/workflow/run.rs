@@ -6,18 +6,18 @@
 //! Every op may be proposed twice, so the row also lists the op ids of the run's latest requests. An op checks that
 //! list with [`Run::seen_before`], and gives a retry the first answer instead of applying it again.
 
+use proto::Message;
 use proto::temporal::api::common::v1::Link;
 use proto::temporal::api::enums::v1::WorkflowExecutionStatus as Status;
-use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::HistoryEvent;
+use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::sdk::v1::{EventGroupMarker, UserMetadata};
-use proto::Message;
 
 use super::{buffer, events, evolve, history_limits, retried_calls, task};
-use crate::reject::{code, Decided};
+use crate::reject::{Decided, code};
 use crate::tables::{self, RunKey};
 use crate::time::timestamp;
-use crate::{concurrency, op, state, task_queue, visibility, Context, Effect, Kv, Reject};
+use crate::{Context, Effect, Kv, Reject, concurrency, op, state, task_queue, visibility};
 
 /// Number of recent requests that a run remembers, to give their retries the same answer.
 const RECENT_OPS_MAX: usize = 16;

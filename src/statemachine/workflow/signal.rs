@@ -5,11 +5,11 @@ use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::{HistoryEvent, WorkflowExecutionSignaledEventAttributes};
 
 use super::run::Extras;
-use super::{close, retried_calls, task, Run};
-use crate::op::{answer, Done};
+use super::{Run, close, retried_calls, task};
+use crate::op::{Done, answer};
 use crate::reject::Decided;
 use crate::state::RequestIdInfo;
-use crate::{checked, tables, Context, Reject, Rule};
+use crate::{Context, Reject, Rule, checked, tables};
 
 pub fn decide(ctx: &mut Context<'_, '_>, op: checked::SignalWorkflow<'_>) -> Decided<answer::Kind> {
     let checked::SignalWorkflow { namespace, request, .. } = op;

@@ -8,11 +8,11 @@ use proto::temporal::api::workflowservice::v1::{
 
 use super::run::Extras;
 use super::start::{self, Admitted, Policies};
-use super::{retried_calls, signal, task, terminate, Run};
+use super::{Run, retried_calls, signal, task, terminate};
 use crate::deployment::overrides;
-use crate::op::{answer, NamespaceMetadata, StartWorkflowAnswer};
+use crate::op::{NamespaceMetadata, StartWorkflowAnswer, answer};
 use crate::reject::Decided;
-use crate::{checked, Context, Rule};
+use crate::{Context, Rule, checked};
 
 pub fn decide(ctx: &mut Context<'_, '_>, op: checked::SignalWithStart<'_>) -> Decided<answer::Kind> {
     let checked::SignalWithStart { namespace, request, .. } = op;

@@ -6,9 +6,9 @@
 //! refused, and that worker gets the task again.
 
 use super::Run;
+use crate::Context;
 use crate::state::EvictedCaches;
 use crate::time::DAY;
-use crate::Context;
 
 pub const MESSAGE: &str = "the cluster may have lost this workflow's latest events, so the worker has to replay it";
 

@@ -1,7 +1,7 @@
 //! Starts workflows: deduplicates by request id, applies the workflow id reuse and conflict policies, then creates the
 //! run.
 
-use proto::temporal::api::common::v1::{link, Link, Memo, WorkflowExecution};
+use proto::temporal::api::common::v1::{Link, Memo, WorkflowExecution, link};
 use proto::temporal::api::enums::v1::{
     ContinueAsNewInitiator, EventType, WorkflowExecutionStatus as Status, WorkflowIdConflictPolicy as Conflict,
     WorkflowIdReusePolicy as Reuse,
@@ -14,15 +14,15 @@ use proto::temporal::api::history::v1::{
 use proto::temporal::api::workflowservice::v1::StartWorkflowExecutionRequest;
 
 use super::run::Extras;
-use super::{cron, evolve, retried_calls, task, terminate, Run};
+use super::{Run, cron, evolve, retried_calls, task, terminate};
 use crate::deployment::route::Routes;
-use crate::deployment::{overrides, version, Version};
-use crate::op::{answer, NamespaceMetadata, StartWorkflowAnswer};
-use crate::reject::{code, Decided};
+use crate::deployment::{Version, overrides, version};
+use crate::op::{NamespaceMetadata, StartWorkflowAnswer, answer};
+use crate::reject::{Decided, code};
 use crate::state::{self, RequestIdInfo};
 use crate::tables::{DeadlineKey, DeadlineKind, RunKey};
-use crate::time::{duration, duration_if_set, nanos_or_zero, timestamp, timestamp_if_set, SECOND, TIMEOUT_MAX};
-use crate::{callback, checked, concurrency, tables, update, Context, Fault, Reject, Rule, TaskType};
+use crate::time::{SECOND, TIMEOUT_MAX, duration, duration_if_set, nanos_or_zero, timestamp, timestamp_if_set};
+use crate::{Context, Fault, Reject, Rule, TaskType, callback, checked, concurrency, tables, update};
 
 pub const TASK_TIMEOUT_MAX: i64 = 120 * SECOND;
 
@@ -361,11 +361,7 @@ pub fn capped(run_timeout: i64, execution_timeout: i64) -> i64 {
 /// Returns the workflow task timeout: at most 120 s, and never longer than the run timeout.
 pub fn task_timeout(ctx: &Context<'_, '_>, asked: i64, run_timeout: i64) -> i64 {
     let timeout = if asked == 0 { ctx.limits.workflow_task_timeout } else { asked.min(TASK_TIMEOUT_MAX) };
-    if run_timeout == 0 {
-        timeout
-    } else {
-        timeout.min(run_timeout)
-    }
+    if run_timeout == 0 { timeout } else { timeout.min(run_timeout) }
 }
 
 /// Returns the memo without its null fields, or `None` if no field remains. Events and visibility rows store this form.
@@ -445,10 +441,10 @@ mod tests {
     use proto::temporal::api::taskqueue::v1::TaskQueue;
 
     use super::*;
-    use crate::op::op::Kind;
-    use crate::op::StartWorkflow;
-    use crate::testing::Harness;
     use crate::Format;
+    use crate::op::StartWorkflow;
+    use crate::op::op::Kind;
+    use crate::testing::Harness;
 
     /// Returns the names in the memo of a run that was started with a text field and a null field.
     fn memo_fields(format: Format) -> Vec<String> {

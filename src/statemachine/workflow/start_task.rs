@@ -3,11 +3,11 @@
 
 use proto::temporal::api::enums::v1::TimeoutType;
 
-use super::{history_limits, task, Run};
+use super::{Run, history_limits, task};
 use crate::deployment::{route, version};
-use crate::op::{answer, Done};
+use crate::op::{Done, answer};
 use crate::reject::Decided;
-use crate::{activity, checked, concurrency, Context, Reject, TaskType};
+use crate::{Context, Reject, TaskType, activity, checked, concurrency};
 
 pub fn decide(ctx: &mut Context<'_, '_>, op: checked::StartTask<'_>) -> Decided<answer::Kind> {
     let wanted = op.task;

@@ -1,9 +1,9 @@
 //! Moves a run's workflow tasks off a sticky queue: on the worker's request, or because no worker polls that queue.
 
-use super::{task, Run};
-use crate::op::{answer, Done, UnqueueTask};
+use super::{Run, task};
+use crate::op::{Done, UnqueueTask, answer};
 use crate::reject::Decided;
-use crate::{checked, Context, Reject, Rule};
+use crate::{Context, Reject, Rule, checked};
 
 /// Handles a worker that evicted the run from its cache: the next task goes to the normal queue.
 pub fn reset(ctx: &mut Context<'_, '_>, op: checked::ResetSticky<'_>) -> Decided<answer::Kind> {

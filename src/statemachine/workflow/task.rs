@@ -21,13 +21,13 @@ use proto::temporal::api::taskqueue::v1::TaskQueue;
 
 use super::problems::{self, Problem};
 use super::run::Extras;
-use super::{buffer, events, Run};
-use crate::deployment::{route, transition, Version};
+use super::{Run, buffer, events};
+use crate::deployment::{Version, route, transition};
 use crate::reject::Decided;
-use crate::state::{workflow_task::Type, WorkflowTask};
+use crate::state::{WorkflowTask, workflow_task::Type};
 use crate::tables::{DeadlineKey, DeadlineKind};
-use crate::time::{duration, timestamp, MINUTE, SECOND};
-use crate::{op, task_queue, update, Context, Rule};
+use crate::time::{MINUTE, SECOND, duration, timestamp};
+use crate::{Context, Rule, op, task_queue, update};
 
 /// Number of workflow task attempts that have the normal timeout. Later attempts back off through a longer timeout
 /// instead of a delay.

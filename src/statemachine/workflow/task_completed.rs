@@ -5,22 +5,22 @@
 //! and the run remembers that Reject for retries of the request.
 
 use proto::temporal::api::enums::v1::{CommandType, TimeoutType, WorkflowTaskFailedCause as Cause};
-use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::WorkflowTaskCompletedEventAttributes;
+use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::workflowservice::v1::RespondWorkflowTaskCompletedRequest;
 
 use super::commands::{self, Refused, Results, Scope};
-use super::{buffer, close, history_limits, problems, run, stale_cache, task, Run};
+use super::{Run, buffer, close, history_limits, problems, run, stale_cache, task};
 use crate::activity::{self, EagerTarget};
-use crate::deployment::{route, transition, version, Version};
-use crate::op::{answer, CompleteWorkflowTask, CompleteWorkflowTaskAnswer, NamespaceMetadata, WorkflowTaskStarted};
-use crate::reject::{code, Decided, Stop};
-use crate::state::workflow_task::Type;
+use crate::deployment::{Version, route, transition, version};
+use crate::op::{CompleteWorkflowTask, CompleteWorkflowTaskAnswer, NamespaceMetadata, WorkflowTaskStarted, answer};
+use crate::reject::{Decided, Stop, code};
 use crate::state::Sticky;
+use crate::state::workflow_task::Type;
 use crate::text::pascal_case;
 use crate::time::nanos_or_zero;
 use crate::update::messages::{self, Messages};
-use crate::{checked, external, failure, update, Context, Fault, Reject, Rule};
+use crate::{Context, Fault, Reject, Rule, checked, external, failure, update};
 
 /// A speculative task is discarded only if it delivered at most this many new events, which the worker must rewind
 /// (Temporal: history.discardSpeculativeWorkflowTaskMaximumEventsCount).
@@ -404,9 +404,5 @@ fn refuse(
 /// `message` is empty.
 fn refusal_text(cause: Cause, message: &str) -> String {
     let name = pascal_case(cause.as_str_name(), "WORKFLOW_TASK_FAILED_CAUSE_");
-    if message.is_empty() {
-        name
-    } else {
-        format!("{name}: {message}")
-    }
+    if message.is_empty() { name } else { format!("{name}: {message}") }
 }

@@ -2,10 +2,10 @@
 
 use proto::temporal::api::enums::v1::WorkflowTaskFailedCause as Cause;
 
-use super::{close, task, Run};
-use crate::op::{answer, Done};
+use super::{Run, close, task};
+use crate::op::{Done, answer};
 use crate::reject::Decided;
-use crate::{checked, Context, Reject, Rule};
+use crate::{Context, Reject, Rule, checked};
 
 pub fn decide(ctx: &mut Context<'_, '_>, op: checked::FailWorkflowTask<'_>) -> Decided<answer::Kind> {
     let checked::FailWorkflowTask { task: wanted, request, .. } = op;

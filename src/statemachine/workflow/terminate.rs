@@ -4,10 +4,10 @@ use proto::temporal::api::common::v1::{Payload, Payloads};
 use proto::temporal::api::history::v1::WorkflowExecutionTerminatedEventAttributes;
 
 use super::run::Extras;
-use super::{close, Run};
-use crate::op::{answer, Done};
+use super::{Run, close};
+use crate::op::{Done, answer};
 use crate::reject::Decided;
-use crate::{checked, Context, Reject};
+use crate::{Context, Reject, checked};
 
 const REASON_DEFAULT: &str = "terminated by user via frontend";
 const IDENTITY_DEFAULT: &str = "frontend-service";

@@ -1,10 +1,10 @@
 //! Handles due deadlines of a run and its workflow task.
 
 use proto::temporal::api::enums::v1::{RetryState, TimeoutType};
-use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::WorkflowExecutionTimedOutEventAttributes;
+use proto::temporal::api::history::v1::history_event::Attributes;
 
-use super::{close, next_run, task, Run};
+use super::{Run, close, next_run, task};
 use crate::reject::Decided;
 use crate::tables::{self, DeadlineKey};
 use crate::{Context, Ending};

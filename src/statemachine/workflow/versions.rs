@@ -5,8 +5,8 @@ use proto::temporal::api::enums::v1::VersioningBehavior;
 use proto::temporal::api::history::v1::WorkflowTaskCompletedEventAttributes;
 use proto::temporal::api::workflow::v1::ResetPointInfo;
 
-use super::keywords::{keyword_list, set_keyword_list};
 use super::Run;
+use super::keywords::{keyword_list, set_keyword_list};
 use crate::time::timestamp;
 
 /// Number of reset points that a run keeps (Temporal: history.historyMaxAutoResetPoints).

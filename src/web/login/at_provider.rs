@@ -10,14 +10,14 @@ use axum::extract::{Query, State};
 use axum::http::header::SET_COOKIE;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Redirect, Response};
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use everstep_auth::{Attempt, Refusal};
 use serde::Deserialize;
 use statemachine::text::truncate;
 
 use super::{
-    cookie, is_cookie_value, pages, public_path, Destination, Login, Wanted, COOKIE_NAME, TOKEN_COOKIE, UNAVAILABLE,
+    COOKIE_NAME, Destination, Login, TOKEN_COOKIE, UNAVAILABLE, Wanted, cookie, is_cookie_value, pages, public_path,
 };
 
 /// Name prefix of a login attempt's cookie. The attempt's `state` completes the name, so that logins in several tabs do

@@ -1,11 +1,11 @@
 //! `/namespaces/{namespace}/activities`: list of standalone activities, and a page for each run.
 
+use axum::Extension;
 use axum::extract::{Path, Query};
 use axum::response::Response;
-use axum::Extension;
-use maud::{html, Markup};
-use proto::temporal::api::activity::v1::activity_execution_outcome::Value as Outcome;
+use maud::{Markup, html};
 use proto::temporal::api::activity::v1::ActivityExecutionListInfo;
+use proto::temporal::api::activity::v1::activity_execution_outcome::Value as Outcome;
 use proto::temporal::api::enums::v1::{ActivityExecutionStatus as Status, PendingActivityState, TaskQueueType};
 use proto::temporal::api::workflowservice::v1::{
     DescribeActivityExecutionRequest, ListActivityExecutionsRequest, RequestCancelActivityExecutionRequest,
@@ -15,15 +15,15 @@ use statemachine::quarantine::SubjectKind;
 
 use super::error::ErrorPage;
 use super::forms::{drastic, hidden, reason_field};
-use super::parts::{copyable, detail, heading, label, older, taken, task_queue_link, time, PageOf, PAGE_SIZE};
+use super::parts::{PAGE_SIZE, PageOf, copyable, detail, heading, label, older, taken, task_queue_link, time};
 use super::task_queues::current_workers;
+use crate::User;
 use crate::format::pascal;
 use crate::input::Fields;
 use crate::link::Link;
 use crate::notice::done;
 use crate::page::{Page, Tab};
 use crate::pages::{payloads, quarantine};
-use crate::User;
 
 pub(super) fn activity_link(namespace: &str, id: &str, run: &str) -> Link {
     Tab::Activities.link(namespace).then(id).then(run)

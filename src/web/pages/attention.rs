@@ -1,22 +1,22 @@
 //! `/namespaces/{namespace}/attention`: the workflows that make no progress, grouped by their reason.
 
-use axum::extract::{Path, Query};
 use axum::Extension;
+use axum::extract::{Path, Query};
 use everstep_reads::attention::{Attention, Group, Reason, StuckRun};
-use maud::{html, Markup};
+use maud::{Markup, html};
 use serde::Deserialize;
-use statemachine::concurrency::lane;
 use statemachine::TaskType;
+use statemachine::concurrency::lane;
 
 use super::error::ErrorPage;
 use super::forms::{hidden, id_of};
 use super::parts::{label, task_queue_link, workflow_link, workflows_link};
 use super::payloads::failure_message;
+use crate::User;
 use crate::api::Api;
 use crate::format::counted;
 use crate::inspect::LONG_WAIT;
 use crate::page::{Page, Tab};
-use crate::User;
 
 /// Number of workflows listed per group. A page that shows a single group lists all that are known.
 const LISTED: usize = 5;

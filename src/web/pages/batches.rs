@@ -1,9 +1,9 @@
 //! `/namespaces/{namespace}/batches`: list of batch operations, and a page for each of them.
 
+use axum::Extension;
 use axum::extract::{Path, Query};
 use axum::response::Response;
-use axum::Extension;
-use maud::{html, Markup};
+use maud::{Markup, html};
 use proto::temporal::api::enums::v1::{BatchOperationState as JobState, BatchOperationType};
 use proto::temporal::api::workflowservice::v1::{
     DescribeBatchOperationRequest, ListBatchOperationsRequest, StartBatchOperationRequest, StopBatchOperationRequest,
@@ -13,15 +13,15 @@ use statemachine::quarantine::SubjectKind;
 use super::error::ErrorPage;
 use super::forms::{action, id_of, reason_field};
 use super::parts::{
-    copyable, detail, heading, label, older, taken, time, workflow_link, workflows_link, PageOf, PAGE_SIZE,
+    PAGE_SIZE, PageOf, copyable, detail, heading, label, older, taken, time, workflow_link, workflows_link,
 };
+use crate::User;
 use crate::format::pascal;
 use crate::input::Fields;
 use crate::link::Link;
 use crate::notice::done;
 use crate::page::{Page, Tab};
 use crate::pages::quarantine;
-use crate::User;
 
 /// Maximum number of target workflows listed on a batch operation's page.
 const NAMED_MAX: usize = 20;

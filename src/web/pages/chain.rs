@@ -1,6 +1,6 @@
 //! Finds what has become of a run. A page or a row shows one run, but the person who acts on it means the workflow.
 
-use maud::{html, Markup};
+use maud::{Markup, html};
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use proto::temporal::api::workflowservice::v1::{DescribeWorkflowExecutionRequest, DescribeWorkflowExecutionResponse};

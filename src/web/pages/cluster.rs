@@ -1,11 +1,11 @@
 //! `/cluster`: shows nodes, shards, leaders and replication lag, and lets operators drain a node or choose a shard's
 //! preferred leader.
 
-use axum::response::Response;
 use axum::Extension;
+use axum::response::Response;
 use everstep_base::version;
-use everstep_cluster::{failover, problems, splits, survival, NodeState};
-use maud::{html, Markup};
+use everstep_cluster::{NodeState, failover, problems, splits, survival};
+use maud::{Markup, html};
 use prost_types::Timestamp;
 use proto::everstep::admin::v1::{DrainNodeRequest, NodeStatus, ShardReplica, ShardStatus, TransferLeaderRequest};
 use tonic::Status;
@@ -13,12 +13,12 @@ use tonic::Status;
 use super::error::ErrorPage;
 use super::forms::{button, drastic, hidden, request_id};
 use super::parts::{label, taken};
+use crate::User;
 use crate::format::{bytes, counted};
 use crate::input::Fields;
 use crate::link::Link;
 use crate::notice::done;
 use crate::page::Page;
-use crate::User;
 
 pub(crate) async fn page(Extension(api): User) -> Result<Page, ErrorPage> {
     let status = api.cluster_status().await?;

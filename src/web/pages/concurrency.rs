@@ -1,11 +1,11 @@
 //! The concurrency limits on a task queue's page, with who holds a place and who waits.
 
+use axum::Extension;
 use axum::extract::Path;
 use axum::response::Response;
-use axum::Extension;
-use maud::{html, Markup};
+use maud::{Markup, html};
 use statemachine::concurrency::{
-    limits, DescribeConcurrencyRequest, Execution, HeldPlace, Limit, UpdateConcurrencyRequest, Usage, ACTIVITIES,
+    ACTIVITIES, DescribeConcurrencyRequest, Execution, HeldPlace, Limit, UpdateConcurrencyRequest, Usage, limits,
 };
 use statemachine::time::timestamp;
 use tonic::Status;
@@ -14,11 +14,11 @@ use super::activities::activity_link;
 use super::error::ErrorPage;
 use super::forms::{action, button, drastic, hidden, id_of, text_field};
 use super::parts::{short_list, task_queue_link, time, workflow_link};
+use crate::User;
 use crate::api::Api;
 use crate::input::Fields;
 use crate::link::Link;
 use crate::notice::done;
-use crate::User;
 
 const HINT: &str = "a number, or unlimited";
 
@@ -52,11 +52,7 @@ pub(super) async fn section(api: &Api, namespace: &str, queue: &str, key: Option
 }
 
 fn key_name(key: &str) -> &str {
-    if key.is_empty() {
-        "(no key)"
-    } else {
-        key
-    }
+    if key.is_empty() { "(no key)" } else { key }
 }
 
 fn values(limit: &Limit) -> Markup {

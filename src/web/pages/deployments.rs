@@ -3,34 +3,34 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use axum::Extension;
 use axum::extract::{Path, Query};
 use axum::response::Response;
-use axum::Extension;
 use futures::future::try_join_all;
-use maud::{html, Markup};
-use proto::temporal::api::deployment::v1::worker_deployment_info::WorkerDeploymentVersionSummary as Summary;
+use maud::{Markup, html};
 use proto::temporal::api::deployment::v1::RoutingConfig;
+use proto::temporal::api::deployment::v1::worker_deployment_info::WorkerDeploymentVersionSummary as Summary;
 use proto::temporal::api::enums::v1::WorkerDeploymentVersionStatus as Status;
 use proto::temporal::api::workflowservice::v1::{
     CountWorkflowExecutionsRequest, DeleteWorkerDeploymentVersionRequest, DescribeWorkerDeploymentRequest,
     DescribeWorkerDeploymentVersionRequest, ListWorkerDeploymentsRequest, SetWorkerDeploymentCurrentVersionRequest,
     SetWorkerDeploymentRampingVersionRequest,
 };
-use statemachine::deployment::{version, Version};
+use statemachine::deployment::{Version, version};
 
 use super::error::ErrorPage;
 use super::forms::{dialog, drastic, hidden, id_of, opener, submit, text_field};
 use super::parts::{
-    copyable, detail, heading, label, older, quoted, task_queue_link, time, workflows_link, PageOf, PAGE_SIZE,
+    PAGE_SIZE, PageOf, copyable, detail, heading, label, older, quoted, task_queue_link, time, workflows_link,
 };
 use super::task_queues::workers;
+use crate::User;
 use crate::api::Api;
 use crate::format::pascal;
 use crate::input::Fields;
 use crate::link::Link;
 use crate::notice::done;
 use crate::page::{Page, Tab};
-use crate::User;
 
 /// Maximum number of versions whose workflows and task queues a page looks up.
 const LOOKED_UP_MAX: usize = 10;

@@ -1,10 +1,10 @@
 //! `/endpoints`: the cluster's Nexus endpoints, with the forms that create and delete one and say who may call it.
 
+use axum::Extension;
 use axum::extract::Query;
 use axum::response::Response;
-use axum::Extension;
 use futures::future::join_all;
-use maud::{html, Markup};
+use maud::{Markup, html};
 use proto::everstep::admin::v1::{AllowCallersRequest, ListEndpointsRequest};
 use proto::everstep::nexus::v1::{AllowCallers, Endpoint};
 use proto::temporal::api::common::v1::Payload;
@@ -27,7 +27,7 @@ use crate::input::Fields;
 use crate::link::Link;
 use crate::notice::done;
 use crate::page::Page;
-use crate::{decode, input, User};
+use crate::{User, decode, input};
 
 const PAGE_SIZE: usize = 100;
 

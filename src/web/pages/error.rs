@@ -2,7 +2,7 @@
 
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use maud::{html, Markup, Render};
+use maud::{Markup, Render, html};
 use tonic::{Code, Status};
 
 use crate::link::Link;

@@ -5,13 +5,13 @@
 //! unedited values alone (`Fields::update`).
 
 use everstep_base::proto_json;
-use maud::{html, Markup, PreEscaped, Render};
+use maud::{Markup, PreEscaped, Render, html};
 use proto::temporal::api::common::v1::Payloads;
 
 use crate::decode::json_text;
 use crate::frame::REQUEST_ID_FIELD;
 use crate::input::fingerprint;
-use crate::link::{encode, Link};
+use crate::link::{Link, encode};
 use crate::page::{Page, Tab};
 
 /// Returns a stable HTML element id, derived from a hash of `texts`.

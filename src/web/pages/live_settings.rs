@@ -1,11 +1,11 @@
 //! `/cluster/settings` and `/namespaces/{namespace}/settings/live`: the settings that change without a restart.
 
+use axum::Extension;
 use axum::extract::Path;
 use axum::response::{IntoResponse, Response};
-use axum::Extension;
 use everstep_base::config::document;
 use everstep_base::config::live::{Key, Scope};
-use maud::{html, Markup};
+use maud::{Markup, html};
 use proto::everstep::admin::v1::{ChangeSettingsRequest, PlanSettingsRequest, Setting, SettingChange};
 use statemachine::time::timestamp;
 use tonic::Status;
@@ -13,21 +13,17 @@ use tonic::Status;
 use super::error::ErrorPage;
 use super::forms::{action, button, confirmation, hidden, id_of, submit_drastic, text_field};
 use super::parts::time;
+use crate::User;
 use crate::api::Api;
 use crate::input::Fields;
 use crate::link::Link;
 use crate::notice::done;
 use crate::page::{Page, Tab};
-use crate::User;
 
 const TITLE: &str = "Live settings";
 
 fn link(namespace: &str) -> Link {
-    if namespace.is_empty() {
-        Link::to(&["cluster", "settings"])
-    } else {
-        Tab::Settings.link(namespace).then("live")
-    }
+    if namespace.is_empty() { Link::to(&["cluster", "settings"]) } else { Tab::Settings.link(namespace).then("live") }
 }
 
 pub(crate) async fn of_cluster(Extension(api): User) -> Result<Page, ErrorPage> {

@@ -1,9 +1,9 @@
 //! `/`: list of namespaces, and the form that creates one.
 
+use axum::Extension;
 use axum::extract::Query;
 use axum::response::Response;
-use axum::Extension;
-use maud::{html, Markup};
+use maud::{Markup, html};
 use proto::temporal::api::enums::v1::NamespaceState;
 use proto::temporal::api::workflowservice::v1::{
     DescribeNamespaceResponse, ListNamespacesRequest, RegisterNamespaceRequest,
@@ -11,13 +11,13 @@ use proto::temporal::api::workflowservice::v1::{
 
 use super::error::ErrorPage;
 use super::forms::{action, text_field};
-use super::parts::{heading, older, PageOf};
+use super::parts::{PageOf, heading, older};
+use crate::User;
 use crate::format::{self, pascal};
 use crate::input::{self, Fields};
 use crate::link::Link;
 use crate::notice::done;
 use crate::page::{Page, Tab};
-use crate::User;
 
 const PAGE_SIZE: i32 = 100;
 

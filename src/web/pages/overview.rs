@@ -1,20 +1,20 @@
 //! `/namespaces/{namespace}`: the start page of a namespace: what needs attention, and charts of the last hours.
 
-use axum::extract::Path;
 use axum::Extension;
-use everstep_reads::trend::{Trend, PERIOD, PERIODS};
-use maud::{html, Markup};
-use statemachine::time::{timestamp, HOUR, MINUTE};
+use axum::extract::Path;
+use everstep_reads::trend::{PERIOD, PERIODS, Trend};
+use maud::{Markup, html};
+use statemachine::time::{HOUR, MINUTE, timestamp};
 
 use super::attention;
 use super::error::ErrorPage;
 use super::parts::{time, workflows_link};
 use super::workflows::status_buttons;
+use crate::User;
 use crate::format::{self, counted};
 use crate::inspect::SHORT_WAIT;
 use crate::link::Link;
 use crate::page::{Page, Tab};
-use crate::User;
 
 /// Maximum number of "Needs attention" groups listed on the namespace's overview.
 const REASONS: usize = 5;

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use chrono::{DateTime, SecondsFormat, Utc};
-use maud::{html, Markup, Render};
+use maud::{Markup, Render, html};
 use prost_types::Timestamp;
 use proto::temporal::api::enums::v1::WorkflowExecutionStatus as Status;
 use serde::Deserialize;

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use everstep_base::abridge::real_size;
-use everstep_reads::pending::{causes, failure_type, root_cause, FailureMessage};
-use maud::{html, Markup};
+use everstep_reads::pending::{FailureMessage, causes, failure_type, root_cause};
+use maud::{Markup, html};
 use proto::temporal::api::common::v1::{Payload, Payloads};
-use proto::temporal::api::failure::v1::failure::FailureInfo;
 use proto::temporal::api::failure::v1::Failure;
+use proto::temporal::api::failure::v1::failure::FailureInfo;
 
 use super::parts::detail;
 use crate::format::shortened;

@@ -1,9 +1,9 @@
 //! Shows quarantines: as a warning on the page of the affected workflow, schedule, activity or batch operation, and as
 //! a table on the cluster page.
 
-use maud::{html, Markup};
+use maud::{Markup, html};
 use proto::everstep::admin::v1::{ClusterStatusResponse, Quarantined};
-use statemachine::quarantine::{describe, SubjectKind};
+use statemachine::quarantine::{SubjectKind, describe};
 use statemachine::time::timestamp;
 use tonic::Status;
 

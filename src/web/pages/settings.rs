@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use axum::Extension;
 use axum::extract::Path;
 use axum::response::{IntoResponse, Response};
-use axum::Extension;
 use maud::html;
 use proto::temporal::api::enums::v1::IndexedValueType;
 use proto::temporal::api::namespace::v1::{NamespaceConfig, UpdateNamespaceInfo};
@@ -20,12 +20,12 @@ use statemachine::time::nanos_or_zero;
 use super::error::ErrorPage;
 use super::forms::{action, choice, confirmation, drastic, hidden, id_of, question, submit_drastic, text_field};
 use super::parts::detail;
+use crate::User;
 use crate::api::Api;
 use crate::format::{counted, pascal};
 use crate::input::{self, Fields};
 use crate::notice::done;
 use crate::page::{Page, Tab};
-use crate::User;
 
 const KINDS: [(&str, &str); 7] = [
     ("2", "Keyword"),

@@ -5,7 +5,7 @@ use proto::temporal::api::common::v1::{Payloads, WorkflowType};
 use proto::temporal::api::taskqueue::v1::TaskQueue;
 use tonic::Status;
 
-use crate::input::{self, required, Fields};
+use crate::input::{self, Fields, required};
 
 /// The workflow options that a start request and a schedule's action have in common, borrowed from either.
 pub(super) struct StartFields<'a> {

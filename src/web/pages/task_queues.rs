@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use axum::Extension;
 use axum::extract::{Path, Query};
 use axum::response::{IntoResponse, Redirect, Response};
-use axum::Extension;
 use everstep_base::clock::now;
 use everstep_reads::attention::is_recent_poll;
-use maud::{html, Markup};
+use maud::{Markup, html};
 use prost_types::Timestamp;
 use proto::temporal::api::enums::v1::{DescribeTaskQueueMode, RateLimitSource, TaskQueueType};
 use proto::temporal::api::taskqueue::v1::{
@@ -17,7 +17,7 @@ use proto::temporal::api::workflowservice::v1::{
     DescribeTaskQueueRequest, DescribeTaskQueueResponse, ListWorkersRequest, ListWorkflowExecutionsRequest,
 };
 use serde::Deserialize;
-use statemachine::deployment::{version, Version};
+use statemachine::deployment::{Version, version};
 use statemachine::time::{nanos_of_timestamp, timestamp};
 
 use super::error::ErrorPage;
@@ -25,7 +25,7 @@ use super::forms::id_of;
 use super::parts::{quoted, task_queue_link, time, workflows_link};
 use crate::api::Api;
 use crate::page::{Page, Tab};
-use crate::{format, User};
+use crate::{User, format};
 
 /// Number of open workflows, newest first, that are scanned for task queue names.
 const WORKFLOWS: i32 = 1000;

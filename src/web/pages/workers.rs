@@ -1,15 +1,15 @@
 //! `/namespaces/{namespace}/workers`: lists the workers that send worker heartbeats.
 
-use axum::extract::{Path, Query};
 use axum::Extension;
+use axum::extract::{Path, Query};
 use maud::html;
 use proto::temporal::api::workflowservice::v1::ListWorkersRequest;
 
 use super::error::ErrorPage;
-use super::parts::{label, older, task_queue_link, time, PageOf, PAGE_SIZE};
+use super::parts::{PAGE_SIZE, PageOf, label, older, task_queue_link, time};
+use crate::User;
 use crate::format::pascal;
 use crate::page::{Page, Tab};
-use crate::User;
 
 pub(crate) async fn list(
     Extension(api): User,

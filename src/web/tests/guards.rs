@@ -1,6 +1,6 @@
 //! Tests of the web UI's login and of its protection against cross-site requests.
 
-use everstep_auth::testing::{authenticator, Behavior, Provider, Signer, CODE};
+use everstep_auth::testing::{Behavior, CODE, Provider, Signer, authenticator};
 use everstep_base::audit::AuditLog;
 use everstep_base::config::Audit;
 use serde_json::json;

@@ -4,12 +4,12 @@ use std::future::Future;
 use std::time::Duration;
 
 use everstep::config::live::Key;
-use futures::future::{try_join, try_join_all, LocalBoxFuture};
-use serde_json::{json, Value};
+use futures::future::{LocalBoxFuture, try_join, try_join_all};
+use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 
-use super::probe::{call, Probe};
+use super::probe::{Probe, call};
 use crate::support::until;
 
 /// Returns the value to set, and a future that tells whether its effect is there.

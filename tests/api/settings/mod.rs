@@ -15,8 +15,8 @@ use serde_json::json;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use self::probe::{request, Probe};
-use crate::support::{node, until, Client};
+use self::probe::{Probe, request};
+use crate::support::{Client, node, until};
 
 struct Operator(AdminClient<Channel>);
 

@@ -2,13 +2,13 @@
 
 use everstep_base::{http_json, proto_json};
 use prost::Name;
+use proto::Message;
 use proto::temporal::api::history::v1::History;
 use proto::temporal::api::workflowservice::v1::{
     PollWorkflowTaskQueueResponse as Task, RespondWorkflowTaskCompletedRequest, RespondWorkflowTaskCompletedResponse,
     StartWorkflowExecutionResponse,
 };
-use proto::Message;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use tonic::{Request, Status};
 
 use crate::support::Client;

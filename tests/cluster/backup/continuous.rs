@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use everstep::backup::{select, Storage, StoredCluster};
+use everstep::backup::{Storage, StoredCluster, select};
 use everstep::cluster::now;
 use everstep::config::Config;
 use proto::everstep::admin::v1::{BackupStatus, ReplicaStatus};
-use rustix::fs::{renameat_with, RenameFlags, CWD};
+use rustix::fs::{CWD, RenameFlags, renameat_with};
 
-use super::{entries, files, Site};
+use super::{Site, entries, files};
 use crate::in_process::soon;
 
 /// Starts a node that backs up its Raft log every second, and otherwise purges the log as early as it can.

@@ -5,8 +5,8 @@ use everstep::node::Node;
 use proto::everstep::deployment::v1::op::Kind as Change;
 use proto::everstep::deployment::v1::{Limits, Op as DeploymentOp, Promotion, Register, SetCurrent};
 use statemachine::deployment::version;
-use statemachine::op::op::Kind;
 use statemachine::op::Op;
+use statemachine::op::op::Kind;
 use statemachine::tables;
 use statemachine::workflow::run;
 

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use everstep::node::Node;
 
-use super::{config, entries, exists, files, Site};
+use super::{Site, config, entries, exists, files};
 
 /// Returns a test cluster with three backups, and new workflows before each backup.
 async fn copied() -> Site {
@@ -252,10 +252,9 @@ async fn backup_commands_keep_two_clusters_in_one_storage_apart() {
     for words in [&["--keep", "1ms"][..], &["--keep", "30", "--cluster", &uuid]] {
         assert!(!site.backup(&[&["prune"], words].concat()).is_ok, "{words:?}");
     }
-    assert!(site
-        .backup(&["prune", "--keep", "1ms", "--cluster", &uuid, "--dry-run"])
-        .text
-        .contains("would be removed"));
+    assert!(
+        site.backup(&["prune", "--keep", "1ms", "--cluster", &uuid, "--dry-run"]).text.contains("would be removed")
+    );
     assert_eq!(files(&site.storage()), before);
     assert!(site.backup(&["prune", "--keep", "1ms", "--cluster", &uuid]).is_ok);
     let removed: Vec<_> = before.iter().filter(|file| !file.exists()).collect();

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use everstep::backup::{prune, rehearse, restore, select, verify, Copies, RestoreOptions, Source, Storage};
+use everstep::backup::{Copies, RestoreOptions, Source, Storage, prune, rehearse, restore, select, verify};
 use everstep::cluster::Target;
 use everstep::node::Node;
 use everstep::tls::Connector;
@@ -14,7 +14,7 @@ use statemachine::op::{Deliver, Op, Tick};
 use statemachine::time::MILLISECOND;
 use tokio_util::sync::CancellationToken;
 
-use super::{exists, Site};
+use super::{Site, exists};
 use crate::in_process::{configs, soon, start, starts};
 
 #[tokio::test(flavor = "multi_thread")]

@@ -4,13 +4,13 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use everstep::backup::{claim_for_recovery, restore, RestoreOptions, Storage, Succeeded};
+use everstep::backup::{RestoreOptions, Storage, Succeeded, claim_for_recovery, restore};
 use everstep::cluster::{ReadOnly, Target};
 use everstep::config::{Config, NamespaceSeed};
 use everstep::node::Node;
 use tokio::time::sleep;
 
-use super::{config, entries, exists, Printed};
+use super::{Printed, config, entries, exists};
 use crate::in_process::{soon, start};
 use crate::members::until;
 use crate::restarts;
@@ -176,12 +176,9 @@ async fn a_gap_stops_a_standby_and_a_restore_of_a_sealed_cluster_accepts_writes(
 async fn a_lease_is_announced_when_no_rollback_can_end_it() {
     let directory = testkit::tempdir();
     let released = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/formats/format-3.tar.xz");
-    assert!(Command::new("tar")
-        .args(["-xf", released])
-        .current_dir(directory.path())
-        .status()
-        .expect("it runs")
-        .success());
+    assert!(
+        Command::new("tar").args(["-xf", released]).current_dir(directory.path()).status().expect("it runs").success()
+    );
     let mut config = site(directory.path(), "data/node-1");
     (config.cluster_id, config.backup.lease) = ("dev-b07b6d9b-4b30-4603-8232-043f3551887b".into(), true);
     let primary = Node::start(config.clone()).await.expect("it starts");

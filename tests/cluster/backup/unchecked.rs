@@ -4,14 +4,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use everstep::backup::{select, Copies, Source, Storage};
+use everstep::backup::{Copies, Source, Storage, select};
 use everstep::node::Node;
 use everstep::tls::Connector;
 use everstep_storage::FileHash;
-use proto::everstep::peer::v1::SnapshotManifest;
 use proto::Message;
+use proto::everstep::peer::v1::SnapshotManifest;
 
-use super::{entries, exists, Site};
+use super::{Site, entries, exists};
 
 fn manifests(site: &Site, shard: u32) -> Vec<PathBuf> {
     let all = entries(&site.storage()).into_iter().flat_map(|top| entries(&top.join(format!("{shard}/snapshots"))));

@@ -6,13 +6,13 @@ mod report;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufReader, Read};
-use std::panic::{catch_unwind, AssertUnwindSafe};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 
 use formats::{Change, Entry, Recording, Shard};
 use prost::Message;
-use statemachine::op::{answer, Proposal};
-use statemachine::{apply, MemoryKv, Txn};
+use statemachine::op::{Proposal, answer};
+use statemachine::{MemoryKv, Txn, apply};
 
 #[test]
 fn logs_of_0_1_0_give_the_same_rows() {

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use formats::Entry;
 use prost_reflect::{DynamicMessage, SerializeOptions};
 use serde_json::Value;
-use statemachine::tables::Table;
 use statemachine::MemoryKv;
+use statemachine::tables::Table;
 
 use crate::kinds;
 

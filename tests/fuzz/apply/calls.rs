@@ -5,15 +5,15 @@ use proto::temporal::api::command::v1::Command;
 use proto::temporal::api::enums::v1::CommandType;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use statemachine::TaskType;
 use statemachine::op::op::Kind;
 use statemachine::op::{CompleteWorkflowTask, Op, TaskRef};
 use statemachine::tables::{self, Table};
 use statemachine::text::pascal_case;
 use statemachine::workflow::commands::is_closing;
-use statemachine::TaskType;
 
 use super::world::World;
-use super::{deployments, known, leader, validation, Step};
+use super::{Step, deployments, known, leader, validation};
 use crate::input::Choices;
 use crate::messages::{Generator, Known};
 

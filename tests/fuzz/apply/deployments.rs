@@ -5,8 +5,8 @@ use proto::everstep::deployment::v1::{CopyRouting, Limits, Op, Promotion, Regist
 use proto::temporal::api::deployment::v1::WorkerDeploymentOptions;
 use proto::temporal::api::enums::v1::WorkerVersioningMode;
 use statemachine::deployment::version;
-use statemachine::op::op::Kind;
 use statemachine::op::TaskRef;
+use statemachine::op::op::Kind;
 use statemachine::tables;
 
 use super::world::World;

@@ -1,13 +1,13 @@
 //! Collects ids from the stored rows, so that generated requests refer to things that exist.
 
+use proto::Message;
 use proto::everstep::standalone::v1::Execution;
 use proto::temporal::api::enums::v1::EventType;
-use proto::Message;
+use statemachine::MemoryKv;
 use statemachine::op::TaskRef;
 use statemachine::state::Run;
 use statemachine::tables::{self, RunKey, Table};
 use statemachine::time::SECOND;
-use statemachine::MemoryKv;
 
 use super::reads::events_of;
 use super::world::World;

@@ -2,11 +2,12 @@
 
 use proto::everstep::batch::v1 as batch;
 use proto::everstep::quarantine::v1::Release;
+use statemachine::Rule;
 use statemachine::op::deliver::Later;
 use statemachine::op::op::Kind;
 use statemachine::op::{
-    answer, AckOutbox, ChangeRetention, Deliver, DropNamespace, MakePostings, Poller, Resync, ReturnTask,
-    SettleCallback, StartTask, TaskRef, Tick, UnqueueTask,
+    AckOutbox, ChangeRetention, Deliver, DropNamespace, MakePostings, Poller, Resync, ReturnTask, SettleCallback,
+    StartTask, TaskRef, Tick, UnqueueTask, answer,
 };
 use statemachine::quarantine::{Subject, SubjectKind};
 use statemachine::state::ReadyTask;
@@ -14,11 +15,10 @@ use statemachine::tables::{self, DeadlineKey, ReadyKey, RunKey, Table};
 use statemachine::testing::harness::START;
 use statemachine::time::{DAY, HOUR, MINUTE, SECOND, TIMEOUT_MAX};
 use statemachine::time_zones::examples;
-use statemachine::Rule;
 
 use super::world::World;
 use super::{deployments, known};
-use crate::input::{text, Choices};
+use crate::input::{Choices, text};
 
 /// Upper bound of the simulated clock, which stays within a plausible cluster lifetime.
 const END: i64 = START + 30 * 365 * DAY;

@@ -3,23 +3,23 @@
 use everstep::reads::{describe, schedules};
 use prost::Message;
 use prost_reflect::DynamicMessage;
-use proto::everstep::migration::v1::{op::Kind as Change, Op, PutRun, PutSchedule, RemoveRun, RunState, Wake};
-use proto::everstep::migration::v1::{standalone::Kind as Rows, standalone_ref, StandaloneRef};
+use proto::everstep::migration::v1::{Op, PutRun, PutSchedule, RemoveRun, RunState, Wake, op::Kind as Change};
+use proto::everstep::migration::v1::{StandaloneRef, standalone::Kind as Rows, standalone_ref};
 use proto::everstep::schedule::v1::Schedule;
 use proto::everstep::{batch, nexus, standalone};
-use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::HistoryEvent;
+use proto::temporal::api::history::v1::history_event::Attributes;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use statemachine::op::{answer, op::Kind, Answer};
-use statemachine::tables::{self, Table};
 use statemachine::Rule;
+use statemachine::op::{Answer, answer, op::Kind};
+use statemachine::tables::{self, Table};
 
 use super::known;
 use super::reads::events_of;
 use super::world::World;
 use crate::input::Choices;
-use crate::messages::{descriptor, Generator, Known};
+use crate::messages::{Generator, Known, descriptor};
 
 /// Proposes an op of the namespace's current import.
 fn propose(world: &mut World, change: Change) -> Answer {

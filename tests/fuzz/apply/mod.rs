@@ -20,7 +20,7 @@ mod world;
 use statemachine::Format;
 use world::World;
 
-use crate::input::{parts, Choices};
+use crate::input::{Choices, parts};
 
 const STEPS_MAX: usize = 100;
 
@@ -114,7 +114,7 @@ mod tests {
 
     use prost::Message;
     use prost_reflect::DynamicMessage;
-    use statemachine::op::{answer, Op};
+    use statemachine::op::{Op, answer};
 
     use super::*;
     use crate::messages::descriptor;

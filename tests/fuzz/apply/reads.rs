@@ -1,10 +1,10 @@
 //! Checks that everything the ops have stored can be read, and agrees with the histories.
 
 use everstep::reads::visibility::{self, PageRequest};
-use everstep::reads::{activities, describe, schedules, Decided, Stop};
+use everstep::reads::{Decided, Stop, activities, describe, schedules};
 use proto::everstep::schedule::v1::Schedule;
 use proto::everstep::standalone::v1::Execution;
-use proto::temporal::api::history::v1::{history_event::Attributes, HistoryEvent};
+use proto::temporal::api::history::v1::{HistoryEvent, history_event::Attributes};
 use statemachine::state::{Namespace, Run};
 use statemachine::tables::{self, List, Table};
 use statemachine::testing::{fold, postings};

@@ -2,10 +2,10 @@
 
 use proto::Message;
 use statemachine::deployment::transition;
-use statemachine::op::{answer, op::Kind, Answer, Proposal};
+use statemachine::op::{Answer, Proposal, answer, op::Kind};
 use statemachine::tables::Table;
 use statemachine::workflow::run;
-use statemachine::{apply, op_metadata, Effect, MemoryKv, Outcome, TaskType, Txn};
+use statemachine::{Effect, MemoryKv, Outcome, TaskType, Txn, apply, op_metadata};
 
 use crate::messages::show;
 

@@ -4,17 +4,17 @@ use std::collections::BTreeMap;
 
 use proto::temporal::api::enums::v1::IndexedValueType;
 use proto::temporal::api::workflowservice::v1::RegisterNamespaceRequest;
+use statemachine::Format;
 use statemachine::limits::Limits;
 use statemachine::op::op::Kind;
 use statemachine::op::{
-    answer, Answer, InitCluster, NamespaceMetadata, Op, Poller, Proposal, Reservation, TaskRef, TimeAndSeed,
+    Answer, InitCluster, NamespaceMetadata, Op, Poller, Proposal, Reservation, TaskRef, TimeAndSeed, answer,
 };
 use statemachine::quarantine::{Refusal, Subject};
 use statemachine::state::{Cluster, Node};
 use statemachine::testing::harness::START;
-use statemachine::time::{duration, DAY, MILLISECOND, SECOND};
+use statemachine::time::{DAY, MILLISECOND, SECOND, duration};
 use statemachine::visibility::attributes::type_name;
-use statemachine::Format;
 
 use super::leader;
 use super::shard::Shard;

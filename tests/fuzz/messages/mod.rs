@@ -11,7 +11,7 @@ mod values;
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use prost::encoding::{encode_key, encode_varint, WireType};
+use prost::encoding::{WireType, encode_key, encode_varint};
 use prost::{Message, Name};
 use prost_reflect::{DescriptorPool, DynamicMessage, FieldDescriptor, Kind, MessageDescriptor};
 pub use values::ZONE_DATA;

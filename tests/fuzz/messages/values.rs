@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 use prost::Message;
-use prost_reflect::prost_types::{Any, Duration, Timestamp};
 use prost_reflect::MessageDescriptor;
+use prost_reflect::prost_types::{Any, Duration, Timestamp};
 use proto::temporal::api::common::v1::{Payload, SearchAttributes};
 
-use super::{descriptor, fields, Generator};
+use super::{Generator, descriptor, fields};
 use crate::input::text;
 
 /// A TZif file without transitions, whose rule is that of Berlin.

@@ -2,12 +2,12 @@
 
 use std::io::Write;
 
-use everstep::backup::log_segment::{read, SegmentWriter};
+use everstep::backup::log_segment::{SegmentWriter, read};
 use everstep::backup::objects::ShardObjects;
-use flate2::write::GzEncoder;
 use flate2::Compression;
+use flate2::write::GzEncoder;
 
-use crate::input::{parts, text, Choices};
+use crate::input::{Choices, parts, text};
 
 /// Input: each part is an object name. Names survive a round trip, and the log segments after a snapshot have no gap.
 pub fn names(input: &[u8]) {

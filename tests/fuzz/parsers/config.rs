@@ -1,6 +1,6 @@
 //! Configuration files, and single settings.
 
-use everstep::config::{address, dynamic, file::decode, Config};
+use everstep::config::{Config, address, dynamic, file::decode};
 use setting::amount;
 
 use crate::input::{text, texts};

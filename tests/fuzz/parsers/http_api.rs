@@ -1,8 +1,8 @@
 //! Requests to the HTTP API, and its conversion between JSON and protobuf.
 
-use everstep::api::http::bindings::{find, BINDINGS};
+use everstep::api::http::bindings::{BINDINGS, find};
 use everstep::api::http::browsers::objection;
-use everstep::api::http::json::{pretty, read, write, Options};
+use everstep::api::http::json::{Options, pretty, read, write};
 use everstep::config::Config;
 use http::{HeaderValue, Method, Request, Uri};
 use prost::{Message, Name};
@@ -11,8 +11,8 @@ use proto::temporal::api::common::v1::Payloads;
 use proto::temporal::api::history::v1::HistoryEvent;
 use serde_json::Value;
 
-use crate::input::{parts, text, Choices};
-use crate::messages::{descriptor, Generator, Known};
+use crate::input::{Choices, parts, text};
+use crate::messages::{Generator, Known, descriptor};
 
 const SHORT: Options = Options { shorthand: true, bytes_max: 1 << 20, skips_unknown: false };
 const LONG: Options = Options { shorthand: false, ..SHORT };

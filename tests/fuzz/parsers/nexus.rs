@@ -4,8 +4,8 @@ use bytes::Bytes;
 use everstep::config::Limits;
 use everstep::nexus::{client, links, server};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
-use proto::everstep::nexus::v1::Reply;
 use proto::Message;
+use proto::everstep::nexus::v1::Reply;
 
 use crate::input::{parts, text};
 

@@ -1,9 +1,9 @@
 //! Fuzz target for the values that a node receives from its peers.
 
 use everstep::cluster::sessions::Session;
-use everstep::raft::{codec, Origin};
-use proto::everstep::peer::v1::Entry;
+use everstep::raft::{Origin, codec};
 use proto::Message;
+use proto::everstep::peer::v1::Entry;
 use tonic::metadata::MetadataMap;
 
 use crate::input::text;

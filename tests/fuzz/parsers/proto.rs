@@ -3,14 +3,14 @@
 
 use prost::Message;
 use prost_reflect::DynamicMessage;
-use proto::failure::{Failure, CAUSES_KEPT};
+use proto::failure::{CAUSES_KEPT, Failure};
 use proto::history::History;
 use proto::temporal::api::history::v1::HistoryEvent;
 use proto::weight::Shape;
 use statemachine::tables::HistoryBatch;
 
 use crate::input::Choices;
-use crate::messages::{descriptor, put, Generator, Known};
+use crate::messages::{Generator, Known, descriptor, put};
 
 /// Input: an encoded message, also used as choices to generate a message. The encoding must agree with prost-reflect's,
 /// and a failure with any number of nested causes must decode again.

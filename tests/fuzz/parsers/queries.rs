@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 
 use everstep::reads::query::{Query, WorkerQuery};
 use everstep::reads::search_attributes::decode;
-use everstep::reads::visibility::{count, list, Page, PageRequest};
+use everstep::reads::visibility::{Page, PageRequest, count, list};
 use everstep::reads::{Decided, Stop};
 use proto::temporal::api::common::v1::{Payload, SearchAttributes, WorkflowExecution, WorkflowType};
 use proto::temporal::api::enums::v1::{IndexedValueType as Type, WorkflowExecutionStatus as Status};
@@ -12,11 +12,11 @@ use proto::temporal::api::worker::v1::WorkerHeartbeat;
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use statemachine::op::op::Kind;
 use statemachine::op::{MakePostings, NamespaceMetadata};
-use statemachine::tables::{id_text, postings_made, List, RunKey, VisibleKey};
-use statemachine::testing::harness::{apply_to, Harness, START};
-use statemachine::time::{timestamp, timestamp_if_set, SECOND};
+use statemachine::tables::{List, RunKey, VisibleKey, id_text, postings_made};
+use statemachine::testing::harness::{Harness, START, apply_to};
+use statemachine::time::{SECOND, timestamp, timestamp_if_set};
 use statemachine::visibility::attributes::{check, type_name};
-use statemachine::{state, Format, MemoryKv, Txn};
+use statemachine::{Format, MemoryKv, Txn, state};
 
 use crate::input::{parts, text};
 

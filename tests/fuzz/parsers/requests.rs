@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use everstep::api::call::Call;
-use everstep::api::versions::{check, Client};
+use everstep::api::versions::{Client, check};
 use everstep::auth::Access;
 use everstep::token::{BadToken, ListPage, TokenKind, Tokens};
 use statemachine::op::TaskRef;
 use statemachine::tables::id_text;
 
-use crate::input::{texts, Choices};
+use crate::input::{Choices, texts};
 
 /// Checks that a token is accepted only if the cluster sealed it, and only unchanged, as its own kind, and in its own
 /// namespace.

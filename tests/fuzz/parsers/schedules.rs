@@ -3,18 +3,18 @@
 use chrono::{DateTime, Datelike, NaiveDateTime, Timelike};
 use chrono_tz::Tz;
 use proto::temporal::api::schedule::v1::{CalendarSpec, Range, ScheduleSpec, StructuredCalendarSpec};
+use statemachine::Format;
 use statemachine::budget::{Budget, Cost};
 use statemachine::limits::Limits;
 use statemachine::op::op::Kind;
-use statemachine::schedule::spec::{canonical, Next, Times};
+use statemachine::schedule::spec::{Next, Times, canonical};
 use statemachine::testing::harness::{Harness, START};
-use statemachine::time::{nanos_of_timestamp, nanos_or_zero, DAY, HOUR, SECOND};
-use statemachine::time_zones::{examples, Rules};
+use statemachine::time::{DAY, HOUR, SECOND, nanos_of_timestamp, nanos_or_zero};
+use statemachine::time_zones::{Rules, examples};
 use statemachine::workflow::cron;
-use statemachine::Format;
 
-use crate::input::{texts, Choices};
-use crate::messages::{show, Generator, Known, ZONE_DATA};
+use crate::input::{Choices, texts};
+use crate::messages::{Generator, Known, ZONE_DATA, show};
 
 /// Test times: New Year, and the moments just before European clocks go forward and back.
 const MOMENTS: [i64; 3] = [START, START + 87 * DAY + HOUR - 1, START + 297 * DAY + HOUR - 1];

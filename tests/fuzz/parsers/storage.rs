@@ -2,9 +2,9 @@
 
 use everstep::storage::log_rows::{self as rows, Payload};
 use everstep::storage::wal::end_before_damage;
-use everstep::storage::{failpoint, identity, log_watermark, LogEntry};
+use everstep::storage::{LogEntry, failpoint, identity, log_watermark};
 
-use crate::input::{text, Choices};
+use crate::input::{Choices, text};
 
 const BLOCK: usize = 32 << 10;
 const HEADER: usize = 7;

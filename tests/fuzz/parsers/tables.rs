@@ -1,7 +1,7 @@
 //! Keys of the tables, and ids.
 
-use statemachine::tables::{self, CallbackKey, DeadlineKey, ReadyKey, RunKey, RunningBatch, Table, VisibleKey};
 use statemachine::MemoryKv;
+use statemachine::tables::{self, CallbackKey, DeadlineKey, ReadyKey, RunKey, RunningBatch, Table, VisibleKey};
 
 use crate::input::text;
 

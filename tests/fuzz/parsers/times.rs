@@ -5,8 +5,8 @@ use everstep::reads::query::literal::duration_nanos;
 use everstep::web::input;
 use proto::temporal::api::schedule::v1::ScheduleSpec;
 use statemachine::schedule::spec::canonical;
-use statemachine::time::{nanos_of_timestamp, nanos_or_zero, SECOND};
-use statemachine::{rfc3339, Format};
+use statemachine::time::{SECOND, nanos_of_timestamp, nanos_or_zero};
+use statemachine::{Format, rfc3339};
 
 use super::schedules::cron_wait;
 use crate::input::text;

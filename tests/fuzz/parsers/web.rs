@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use everstep::proto_json::from_json;
-use everstep::web::headers::{cookie, is_from_another_site, Guard};
+use everstep::web::headers::{Guard, cookie, is_from_another_site};
 use everstep::web::input::Fields;
 use everstep::web::{decode, history_text, link, markdown};
 use http::{HeaderMap, HeaderName, HeaderValue};
@@ -11,7 +11,7 @@ use percent_encoding::percent_decode_str;
 use proto::temporal::api::common::v1::Payload;
 use proto::temporal::api::history::v1::HistoryEvent;
 
-use crate::input::{parts, text, texts, Choices};
+use crate::input::{Choices, parts, text, texts};
 use crate::messages::{Generator, Known};
 
 const MARKDOWN_ELEMENTS: &str = "p a h3 em strong del code pre blockquote ul ol li br hr table thead tbody tr th td";

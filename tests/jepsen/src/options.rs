@@ -6,10 +6,10 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
 use crate::cluster::Geography;
-use crate::nemesis::plan::{self, Order, Step};
 use crate::nemesis::Kind;
-use crate::workload::sdk::Language;
+use crate::nemesis::plan::{self, Order, Step};
 use crate::workload::Workload;
+use crate::workload::sdk::Language;
 
 /// Runs Everstep clusters under faults and checks what clients saw. Exit codes: 0 pass, 1 violation, 2 harness failure
 /// (the run proves nothing).
@@ -142,10 +142,6 @@ impl Run {
     }
 
     pub fn kinds(&self) -> Vec<Kind> {
-        if self.calm {
-            Vec::new()
-        } else {
-            self.nemesis.clone()
-        }
+        if self.calm { Vec::new() } else { self.nemesis.clone() }
     }
 }

@@ -4,20 +4,20 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use anyhow::{ensure, Context as _};
+use anyhow::{Context as _, ensure};
 use serde::Deserialize;
 use tokio::task::{JoinError, JoinHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
 
 use crate::backup::{self, Disaster, Store};
-use crate::checker::{self, failover, Outages};
+use crate::checker::{self, Outages, failover};
 use crate::cluster::{self, Cluster};
 use crate::history::{self, History, Recorder};
 use crate::nemesis::plan::Step;
 use crate::nemesis::{self, Broken, Fault, Kind};
 use crate::options::{NetMode, Run};
 use crate::report::stats::{self, Counts, Writes};
-use crate::report::{self, others, Leaders, Struck, Summary};
+use crate::report::{self, Leaders, Struck, Summary, others};
 use crate::shards::Shards;
 use crate::verdict::{Checked, Verdict, Violation};
 use crate::worker::Workers;
@@ -416,7 +416,7 @@ pub fn check_again(folder: &Path) -> anyhow::Result<Verdict> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{json, Value};
+    use serde_json::{Value, json};
 
     use super::*;
     use crate::checker::testing::{done, run};

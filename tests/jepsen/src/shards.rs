@@ -1,6 +1,6 @@
 //! Maps workflow ids to shards, so that a run can load every shard and measure how long each was unavailable.
 
-use anyhow::{ensure, Context};
+use anyhow::{Context, ensure};
 use proto::temporal::api::workflowservice::v1::DescribeNamespaceRequest;
 use std::time::Duration;
 use tokio::time::Instant;

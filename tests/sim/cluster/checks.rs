@@ -9,7 +9,7 @@ use proto::everstep::admin::v1::{ShardDigestsRequest, ShardStatus};
 use statemachine::state::Loss;
 
 use crate::faults;
-use crate::load::{self, ledger_of, Load, SHARED_QUEUE};
+use crate::load::{self, Load, SHARED_QUEUE, ledger_of};
 use crate::machines::exit_of;
 use crate::operator::{admin, eventually, seconds, serving, status, within};
 use crate::site::Site;

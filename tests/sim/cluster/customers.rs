@@ -10,11 +10,11 @@ use proto::temporal::api::command::v1::command::Attributes;
 use proto::temporal::api::command::v1::{self as command, Command};
 use proto::temporal::api::common::v1::{ActivityType, Priority, RetryPolicy, WorkflowExecution, WorkflowType};
 use proto::temporal::api::enums::v1::{CommandType, EventType, WorkflowIdReusePolicy};
-use proto::temporal::api::history::v1::{history_event, HistoryEvent};
+use proto::temporal::api::history::v1::{HistoryEvent, history_event};
 use proto::temporal::api::workflowservice::v1 as service;
 use statemachine::concurrency::concurrency_service_client::ConcurrencyServiceClient;
 use statemachine::concurrency::{
-    limits, DescribeConcurrencyRequest, Limit, UpdateConcurrencyRequest, Usage, ACTIVITIES,
+    ACTIVITIES, DescribeConcurrencyRequest, Limit, UpdateConcurrencyRequest, Usage, limits,
 };
 use tokio::task::spawn_local;
 use tokio::time::sleep;
@@ -22,7 +22,7 @@ use tonic::Status;
 
 use crate::operator::{channel, eventually, seconds, within};
 use crate::site::API_PORT;
-use crate::workers::{client, queue, Client, CALL_SECONDS, NAMESPACE, POLL_SECONDS};
+use crate::workers::{CALL_SECONDS, Client, NAMESPACE, POLL_SECONDS, client, queue};
 use crate::world::{self, percent, pick, require};
 
 const QUEUE: &str = "syncs";

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use everstep_base::simulation::DiskAccess;
 
-use crate::machines::{self, is_running, Order};
+use crate::machines::{self, Order, is_running};
 use crate::world::{self, percent, pick};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

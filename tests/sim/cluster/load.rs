@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use proto::temporal::api::common::v1::{WorkflowExecution, WorkflowType};
 use proto::temporal::api::enums::v1::{EventType, HistoryEventFilterType, WorkflowIdReusePolicy};
-use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::HistoryEvent;
+use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::workflowservice::v1::{
     GetWorkflowExecutionHistoryRequest, ListWorkflowExecutionsRequest, SignalWithStartWorkflowExecutionRequest,
     StartWorkflowExecutionRequest,
@@ -18,7 +18,7 @@ use tokio::time::sleep;
 use tonic::{Code, Status};
 
 use crate::operator::{seconds, within};
-use crate::workers::{self, client, queue, Client, Handed, CALL_SECONDS, NAMESPACE, ORDER};
+use crate::workers::{self, CALL_SECONDS, Client, Handed, NAMESPACE, ORDER, client, queue};
 use crate::world::{self, percent, pick};
 
 /// The queue that has workers at every node, also at those that are broken.

@@ -14,7 +14,7 @@ use everstep_base::config::Config;
 use everstep_node::managed;
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::LocalSet;
-use tokio::time::{advance, sleep, sleep_until, Instant};
+use tokio::time::{Instant, advance, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use crate::faults::Fault;

@@ -28,10 +28,10 @@ use std::time::Duration;
 use clap::{Parser, ValueEnum};
 use everstep_base::simulation::Safeguard;
 use mimalloc as _;
-use rand::rngs::StdRng;
 use rand::SeedableRng;
-use tracing_subscriber::fmt::format::Writer;
+use rand::rngs::StdRng;
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::fmt::format::Writer;
 
 /// Deterministic simulation of clusters of whole nodes.
 #[derive(Parser)]

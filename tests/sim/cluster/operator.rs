@@ -8,14 +8,14 @@ use everstep_cluster::problems;
 use futures::future::join_all;
 use proto::everstep::admin::v1::admin_client::AdminClient;
 use proto::everstep::admin::v1::{ClusterStatusRequest, ClusterStatusResponse, DisarmRequest, ReplaceNodeRequest};
+use proto::grpc::health::v1::HealthCheckRequest;
 use proto::grpc::health::v1::health_check_response::ServingStatus;
 use proto::grpc::health::v1::health_client::HealthClient;
-use proto::grpc::health::v1::HealthCheckRequest;
 use tokio::time::{sleep, timeout};
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
-use crate::site::{address, Site, API_PORT, PEER_PORT};
+use crate::site::{API_PORT, PEER_PORT, Site, address};
 use crate::world::{self, pick};
 
 const SETTINGS: Settings = Settings { connect_timeout: Duration::from_secs(3), keepalive: Duration::from_secs(15) };

@@ -7,8 +7,8 @@ use everstep_base::config::Config;
 use tokio::time::sleep;
 
 use crate::bucket;
-use crate::machines::{self, data_dir, exit_of, is_running, Order};
-use crate::world::{self, pick, DISK_RESERVE_BYTES};
+use crate::machines::{self, Order, data_dir, exit_of, is_running};
+use crate::world::{self, DISK_RESERVE_BYTES, pick};
 
 pub const API_PORT: u16 = 7233;
 pub const PEER_PORT: u16 = 7234;

@@ -16,8 +16,8 @@ use proto::temporal::api::workflowservice::v1::{
     PollActivityTaskQueueRequest, PollWorkflowTaskQueueRequest, PollWorkflowTaskQueueResponse,
     RespondActivityTaskCompletedRequest, RespondWorkflowTaskCompletedRequest,
 };
-use tonic::transport::Channel;
 use tonic::Status;
+use tonic::transport::Channel;
 
 use crate::operator::{channel, seconds, within};
 use crate::site::API_PORT;

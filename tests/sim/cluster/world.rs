@@ -11,14 +11,14 @@ use std::time::Duration;
 use everstep_base::clock::NodeClock;
 use everstep_base::simulation::{self, DiskAccess, Safeguard, Simulator};
 use everstep_base::transport::Io;
-use futures::future::BoxFuture;
 use futures::FutureExt;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use sim::digest::Digest;
 use sim::{Random, Violation};
 use statemachine::testing::harness::START;
 use tokio::sync::mpsc;
-use tokio::time::{sleep, Instant};
+use tokio::time::{Instant, sleep};
 
 use crate::faults::{DiskFault, Fault};
 use crate::machines::Order;

@@ -1,7 +1,7 @@
 //! The index of activity ids has exactly the pending activities.
 
 use super::Subject;
-use crate::{require, Checked};
+use crate::{Checked, require};
 
 pub fn check(run: &Subject<'_>) -> Checked {
     let mut rows: Vec<_> = run

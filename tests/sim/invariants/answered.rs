@@ -7,7 +7,7 @@ use statemachine::state::{Child, Run};
 
 use crate::ledger::Ledger;
 use crate::view::ShardView;
-use crate::{require, Checked, World};
+use crate::{Checked, World, require};
 
 const NAME: &str = "answered";
 

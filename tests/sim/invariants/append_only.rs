@@ -5,7 +5,7 @@ use statemachine::tables::RunKey;
 use crate::digest::Digest;
 use crate::ledger::Ledger;
 use crate::view::RunRows;
-use crate::{require, Checked};
+use crate::{Checked, require};
 
 pub fn check(shard: usize, key: RunKey, rows: &RunRows<'_>, ledger: &mut Ledger) -> Checked {
     let seen = ledger.batches.entry((shard, key)).or_default();

@@ -1,13 +1,13 @@
 //! Retention deletes no run that waits for the archive, and none that an archiving namespace has not handed to it.
 
-use statemachine::op::{op::Kind, Proposal};
+use statemachine::MemoryKv;
+use statemachine::op::{Proposal, op::Kind};
 use statemachine::state::Run;
 use statemachine::tables::{self, RunKey, Table, WaitingKey};
-use statemachine::MemoryKv;
 
 use crate::shard::Writes;
 use crate::view::decode;
-use crate::{require, sound, Checked};
+use crate::{Checked, require, sound};
 
 const NAME: &str = "archived";
 

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use statemachine::batch::is_running;
 use statemachine::tables::RunningBatch;
 
-use crate::view::{name, ShardView};
-use crate::{require, Checked, Violation};
+use crate::view::{ShardView, name};
+use crate::{Checked, Violation, require};
 
 const NAME: &str = "batches";
 

@@ -3,14 +3,14 @@
 use proto::Message;
 use statemachine::budget::Cost;
 use statemachine::limits::Limits;
-use statemachine::op::op::Kind;
 use statemachine::op::Proposal;
+use statemachine::op::op::Kind;
 use statemachine::quarantine::{Quarantine, Subject};
-use statemachine::{tables, MemoryKv, Outcome};
+use statemachine::{MemoryKv, Outcome, tables};
 
 use crate::shard::Writes;
 use crate::world::{has_more, is_reject};
-use crate::{require, Checked};
+use crate::{Checked, require};
 
 const NAME: &str = "budget";
 

@@ -1,10 +1,10 @@
 //! Events are buffered only while a worker has a workflow task, and the run's row has their number.
 
-use statemachine::workflow::buffer;
 use statemachine::Format;
+use statemachine::workflow::buffer;
 
 use super::Subject;
-use crate::{require, Checked};
+use crate::{Checked, require};
 
 const NAME: &str = "buffered";
 

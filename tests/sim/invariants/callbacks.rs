@@ -7,7 +7,7 @@ use proto::temporal::api::enums::v1::CallbackState as State;
 use proto::temporal::api::history::v1::history_event::Attributes;
 
 use crate::view::{RunRows, ShardView};
-use crate::{require, Checked};
+use crate::{Checked, require};
 
 const NAME: &str = "callbacks";
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::view::ShardView;
-use crate::{require, Checked};
+use crate::{Checked, require};
 
 const NAME: &str = "children_once";
 

@@ -2,7 +2,7 @@
 
 use crate::ledger::Ledger;
 use crate::view::ShardView;
-use crate::{require, Checked};
+use crate::{Checked, require};
 
 pub fn check(shard: usize, view: &ShardView<'_>, ledger: &mut Ledger) -> Checked {
     let before = ledger.times.insert(shard, view.time).unwrap_or_default();

@@ -4,7 +4,7 @@
 use statemachine::state::update::Stage;
 
 use super::Subject;
-use crate::{require, Checked};
+use crate::{Checked, require};
 
 pub fn check(run: &Subject<'_>) -> Checked {
     if run.rows.is_open() {

@@ -3,7 +3,7 @@
 use proto::Message;
 
 use super::Subject;
-use crate::{require, Checked};
+use crate::{Checked, require};
 
 const NAME: &str = "contiguous";
 

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeSet;
 
-use statemachine::tables::{id_bytes, RunKey};
+use statemachine::tables::{RunKey, id_bytes};
 
 use crate::view::ShardView;
-use crate::{require, Checked};
+use crate::{Checked, require};
 
 const NAME: &str = "current_runs";
 

@@ -11,7 +11,7 @@ use statemachine::time::SECOND;
 
 use crate::ledger::Ledger;
 use crate::view::{Deadline, RunRows, ShardView};
-use crate::{require, Checked};
+use crate::{Checked, require};
 
 const NAME: &str = "deadlines_owned";
 

@@ -1,13 +1,13 @@
 //! A message takes effect exactly once at its target, however often and late it arrives, and is never refused permanently.
 
 use statemachine::op::op::Kind;
-use statemachine::op::{answer, Answer};
+use statemachine::op::{Answer, answer};
 use statemachine::reject::code;
 
 use super::doubled;
 use crate::ops::{self, OpName};
 use crate::world::Call;
-use crate::{require, Checked, Random, World};
+use crate::{Checked, Random, World, require};
 
 const NAME: &str = "delivered_once";
 

@@ -2,11 +2,11 @@
 
 use std::rc::Rc;
 
-use proto::everstep::schedule::v1 as schedule;
 use proto::Message;
+use proto::everstep::schedule::v1 as schedule;
 use statemachine::budget::Cost;
 use statemachine::limits::Limits;
-use statemachine::op::{answer, op::Kind, Proposal};
+use statemachine::op::{Proposal, answer, op::Kind};
 use statemachine::state::Run;
 use statemachine::tables::Table;
 use statemachine::{Effect, MemoryKv, Outcome, Rule};
@@ -15,7 +15,7 @@ use super::budget;
 use crate::known_faults::KnownFault;
 use crate::shard::Writes;
 use crate::world::{has_more, is_reject};
-use crate::{is_same, require, Checked, World};
+use crate::{Checked, World, is_same, require};
 
 const NAME: &str = "doubled";
 

@@ -6,7 +6,7 @@ use statemachine::batch::is_running;
 use crate::digest::Digest;
 use crate::ledger::Ledger;
 use crate::view::ShardView;
-use crate::{require, Checked};
+use crate::{Checked, require};
 
 pub fn check(view: &ShardView<'_>, ledger: &mut Ledger) -> Checked {
     for rows in view.standalones.values().filter(|rows| !rows.row.deleted) {

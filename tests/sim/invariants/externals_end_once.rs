@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use proto::temporal::api::history::v1::history_event::Attributes as A;
 
 use super::Subject;
-use crate::{require, Checked};
+use crate::{Checked, require};
 
 const NAME: &str = "externals_end_once";
 

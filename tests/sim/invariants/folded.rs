@@ -6,7 +6,7 @@ use statemachine::testing::fold;
 
 use super::Subject;
 use crate::shard::Shard;
-use crate::{require, Checked};
+use crate::{Checked, require};
 
 pub fn check(run: &Subject<'_>, key: RunKey, shard: &Shard) -> Checked {
     let Err(what) = fold::check_run(&shard.kv, run.row) else { return Ok(()) };

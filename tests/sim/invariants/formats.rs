@@ -6,7 +6,7 @@ use statemachine::{Format, Rule};
 
 use crate::ops::OpName;
 use crate::shard::Shard;
-use crate::{require, Checked};
+use crate::{Checked, require};
 
 const NAME: &str = "formats";
 

@@ -1,10 +1,10 @@
 //! A removed node never returns and votes nowhere, at most one node is leaving, and every placed shard has voters.
 
 use statemachine::state::MemberState;
-use statemachine::{tables, MemoryKv};
+use statemachine::{MemoryKv, tables};
 
 use crate::ledger::Ledger;
-use crate::{require, sound, Checked};
+use crate::{Checked, require, sound};
 
 const NAME: &str = "members";
 

@@ -1,10 +1,10 @@
 //! Every namespace is found by its own name and by no other name. All task queue settings belong to an existing
 //! namespace.
 
-use statemachine::tables::{self, Table};
 use statemachine::MemoryKv;
+use statemachine::tables::{self, Table};
 
-use crate::{require, sound, Checked};
+use crate::{Checked, require, sound};
 
 const NAME: &str = "namespaces";
 

@@ -5,7 +5,7 @@ use proto::temporal::api::history::v1::HistoryEvent;
 use statemachine::state::update::Stage;
 
 use super::Subject;
-use crate::{require, Checked};
+use crate::{Checked, require};
 
 /// Returns true if the workflow needs a task for this event.
 fn is_news(event: &HistoryEvent) -> bool {

@@ -3,7 +3,7 @@
 use statemachine::tables::id_text;
 
 use crate::view::ShardView;
-use crate::{require, Checked};
+use crate::{Checked, require};
 
 const NAME: &str = "no_orphans";
 

@@ -4,7 +4,7 @@ use proto::temporal::api::enums::v1::{EventType, WorkflowExecutionStatus as Stat
 use proto::temporal::api::history::v1::HistoryEvent;
 
 use super::Subject;
-use crate::{require, Checked};
+use crate::{Checked, require};
 
 const NAME: &str = "one_close_event";
 

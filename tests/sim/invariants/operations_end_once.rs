@@ -8,7 +8,7 @@ use statemachine::nexus::{evolve, operation};
 
 use super::Subject;
 use crate::view::ShardView;
-use crate::{require, Checked};
+use crate::{Checked, require};
 
 const NAME: &str = "operations_end_once";
 

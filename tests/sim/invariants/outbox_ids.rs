@@ -1,7 +1,7 @@
 //! Every outbox id is within the range assigned so far, and the inbox stores no ids below its floor.
 
 use crate::view::ShardView;
-use crate::{require, Checked};
+use crate::{Checked, require};
 
 const NAME: &str = "outbox_ids";
 

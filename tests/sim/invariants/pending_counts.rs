@@ -1,7 +1,7 @@
 //! The pending counts in a run's row match the run's actual pending rows.
 
 use super::Subject;
-use crate::{require, Checked};
+use crate::{Checked, require};
 
 pub fn check(run: &Subject<'_>) -> Checked {
     let (row, rows) = (run.row, run.rows);

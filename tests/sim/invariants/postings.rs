@@ -1,9 +1,9 @@
 //! The visibility index agrees with the visibility rows. Rows from before the index may lack their postings until the leader has indexed
 //! them all.
 
-use statemachine::{tables, testing, Rule};
+use statemachine::{Rule, tables, testing};
 
-use crate::{sound, Checked, Violation, World};
+use crate::{Checked, Violation, World, sound};
 
 pub fn check(world: &World, shard: usize) -> Checked {
     let kv = &world.shards[shard].kv;

@@ -8,7 +8,7 @@ use statemachine::{Effect, MemoryKv, Outcome};
 
 use crate::shard::Writes;
 use crate::view::ShardView;
-use crate::{require, sound, Checked};
+use crate::{Checked, require, sound};
 
 const NAME: &str = "quarantines";
 

@@ -3,13 +3,13 @@
 
 use std::collections::BTreeSet;
 
+use statemachine::TaskType;
 use statemachine::deployment::version::queue_name;
 use statemachine::state::{Activity, Run};
 use statemachine::tables::RunKey;
-use statemachine::TaskType;
 
 use crate::view::ShardView;
-use crate::{require, Checked};
+use crate::{Checked, require};
 
 const NAME: &str = "ready_rows";
 

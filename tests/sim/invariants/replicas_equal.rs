@@ -1,7 +1,7 @@
 //! Replicas at the same index have identical rows, whatever their batches were and however often they restarted.
 
 use crate::shard::Shard;
-use crate::{require, Checked};
+use crate::{Checked, require};
 
 pub fn check(shard: &Shard) -> Checked {
     for replica in shard.replicas() {

@@ -2,24 +2,24 @@
 //! has the signals of the base run and of its continue-as-new successors. It always has the signals that the request
 //! adds.
 
+use proto::Message;
 use proto::temporal::api::enums::v1::{ResetReapplyExcludeType, ResetReapplyType, WorkflowExecutionStatus as Status};
-use proto::temporal::api::history::v1::history_event::Attributes as A;
 use proto::temporal::api::history::v1::HistoryEvent;
+use proto::temporal::api::history::v1::history_event::Attributes as A;
 use proto::temporal::api::workflow::v1::post_reset_operation::Variant;
 use proto::temporal::api::workflowservice::v1::ResetWorkflowExecutionRequest;
-use proto::Message;
 use statemachine::op::op::Kind;
-use statemachine::op::{answer, ResetWorkflow};
+use statemachine::op::{ResetWorkflow, answer};
 use statemachine::state::Run;
 use statemachine::workflow::run;
-use statemachine::{tables, Effect, Outcome};
+use statemachine::{Effect, Outcome, tables};
 
 use super::signals_once;
 use crate::coverage::Situation;
 use crate::known_faults::KnownFault;
 use crate::targets::Target;
 use crate::world::Call;
-use crate::{require, sound, view, Checked, Violation, World};
+use crate::{Checked, Violation, World, require, sound, view};
 
 const NAME: &str = "resets";
 

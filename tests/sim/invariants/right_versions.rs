@@ -5,13 +5,13 @@
 
 use std::collections::BTreeSet;
 
+use proto::Message;
 use proto::everstep::deployment::v1::StoredRouting;
 use proto::temporal::api::enums::v1::VersioningBehavior as Behavior;
 use proto::temporal::api::workflow::v1::versioning_override::Override;
-use proto::Message;
-use statemachine::deployment::{version, Version};
+use statemachine::deployment::{Version, version};
 use statemachine::op::op::Kind;
-use statemachine::op::{answer, Answer, Proposal, TaskRef};
+use statemachine::op::{Answer, Proposal, TaskRef, answer};
 use statemachine::state::Run;
 use statemachine::tables::{self, RunKey, Table};
 use statemachine::{Format, MemoryKv, Rule, TaskType};
@@ -20,7 +20,7 @@ use super::stale_tasks;
 use crate::coverage::Situation;
 use crate::view::ShardView;
 use crate::workers::Held;
-use crate::{require, sound, Checked, World};
+use crate::{Checked, World, require, sound};
 
 const NAME: &str = "right_versions";
 

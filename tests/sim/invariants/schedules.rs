@@ -5,10 +5,10 @@
 use std::collections::BTreeMap;
 
 use proto::everstep::schedule::v1::Schedule;
-use statemachine::schedule::{is_open, is_starting, BACKFILLS_MAX, WAITING_MAX};
+use statemachine::schedule::{BACKFILLS_MAX, WAITING_MAX, is_open, is_starting};
 
-use crate::view::{name, ShardView};
-use crate::{require, Checked};
+use crate::view::{ShardView, name};
+use crate::{Checked, require};
 
 const NAME: &str = "schedules";
 

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::HistoryEvent;
+use proto::temporal::api::history::v1::history_event::Attributes;
 use statemachine::op::op::Kind;
 
 use super::Subject;
 use crate::ledger::Ledger;
-use crate::{require, Checked};
+use crate::{Checked, require};
 
 const NAME: &str = "signals_once";
 

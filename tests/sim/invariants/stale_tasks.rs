@@ -1,12 +1,12 @@
 //! Only a task's running attempt may be completed. Tokens of earlier or already completed attempts are refused.
 
+use statemachine::TaskType;
 use statemachine::op::{Answer, TaskRef};
 use statemachine::tables::{self, RunKey};
-use statemachine::TaskType;
 
 use crate::workers::Held;
 use crate::world::is_reject;
-use crate::{require, Checked, World};
+use crate::{Checked, World, require};
 
 const NAME: &str = "stale_tasks";
 

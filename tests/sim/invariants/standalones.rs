@@ -3,8 +3,8 @@
 
 use proto::temporal::api::enums::v1::ActivityExecutionStatus as Status;
 
-use crate::view::{name, ShardView, StandaloneRows};
-use crate::{require, Checked};
+use crate::view::{ShardView, StandaloneRows, name};
+use crate::{Checked, require};
 
 const NAME: &str = "standalones";
 

@@ -1,13 +1,13 @@
 //! After a sweep's last page, a shard has no execution left in a deleted namespace. After a retention change, every
 //! closed run has the new retention, unless that has ended and the run is spared after a loss of entries.
 
+use statemachine::MemoryKv;
 use statemachine::retention::SPARED_AFTER_LOSS;
 use statemachine::state::Sweep;
 use statemachine::tables::{self, List};
-use statemachine::MemoryKv;
 
 use crate::view::ShardView;
-use crate::{require, sound, Checked};
+use crate::{Checked, require, sound};
 
 const NAME: &str = "swept";
 

@@ -6,7 +6,7 @@ use proto::temporal::api::history::v1::history_event::Attributes as A;
 use statemachine::time::{nanos_of_timestamp, nanos_or_zero};
 
 use super::Subject;
-use crate::{require, Checked};
+use crate::{Checked, require};
 
 const NAME: &str = "timers_in_time";
 

@@ -6,7 +6,7 @@ use proto::temporal::api::history::v1::history_event::Attributes as A;
 use statemachine::state::update::Stage;
 
 use super::Subject;
-use crate::{require, Checked};
+use crate::{Checked, require};
 
 const NAME: &str = "updates_once";
 

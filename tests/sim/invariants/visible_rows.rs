@@ -11,7 +11,7 @@ use statemachine::visibility::attributes::{FAIRNESS_KEY, PRIORITY_KEY};
 use statemachine::workflow::keywords::keyword_payload;
 
 use crate::view::ShardView;
-use crate::{require, Checked};
+use crate::{Checked, require};
 
 const NAME: &str = "visible_rows";
 

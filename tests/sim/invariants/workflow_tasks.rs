@@ -3,7 +3,7 @@
 use proto::temporal::api::history::v1::history_event::Attributes as A;
 
 use super::Subject;
-use crate::{require, Checked};
+use crate::{Checked, require};
 
 const NAME: &str = "workflow_tasks";
 

@@ -6,13 +6,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use proto::Message;
 use sim::{Random, Violation};
-use statemachine::op::{answer, Answer};
+use statemachine::op::{Answer, answer};
 use turmoil::net::TcpStream;
 
 use crate::history::Workflow;
 use crate::invariants::linearizable;
-use crate::net::{self, Reply, Request, CLIENT_PORT};
-use crate::settings::{node_name, Settings};
+use crate::net::{self, CLIENT_PORT, Reply, Request};
+use crate::settings::{Settings, node_name};
 use crate::{record, workload};
 
 pub struct Client {

@@ -11,7 +11,7 @@ use turmoil::Sim;
 
 use crate::client;
 use crate::record::{self, Command};
-use crate::settings::{node_name, Settings};
+use crate::settings::{Settings, node_name};
 use crate::storage::disk::{self, Crash};
 
 type Pair = (String, String);

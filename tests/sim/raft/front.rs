@@ -7,10 +7,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use proto::Message;
 use statemachine::time::MILLISECOND;
-use statemachine::{op, Format};
+use statemachine::{Format, op};
 use turmoil::net::{TcpListener, TcpStream};
 
-use crate::net::{self, Reply, Request, CLIENT_PORT};
+use crate::net::{self, CLIENT_PORT, Reply, Request};
 use crate::raft::{Command, Group, Groups, ProposeError, ReadError, Work};
 use crate::{record, workload};
 

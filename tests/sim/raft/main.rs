@@ -32,8 +32,8 @@ mod workload;
 use std::process::ExitCode;
 
 use clap::Parser;
-use rand::rngs::StdRng;
 use rand::SeedableRng;
+use rand::rngs::StdRng;
 
 /// Deterministic simulation of Raft groups, with power cuts that tear unsynced writes.
 #[derive(Parser)]

@@ -17,7 +17,7 @@ use crate::front::Front;
 use crate::net::{self, Accepted, PEER_PORT};
 use crate::raft::{EffectSink, Groups, Identity, PeerDirectory, RaftOptions};
 use crate::record::{self, Command};
-use crate::settings::{node_name, Settings};
+use crate::settings::{Settings, node_name};
 
 /// Interval at which a node executes commands of the simulation and its clock drifts.
 const TURN: Duration = Duration::from_millis(20);

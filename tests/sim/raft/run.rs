@@ -12,7 +12,7 @@ use crate::faults::Faults;
 use crate::history::Workflow;
 use crate::invariants::{acknowledged_once, linearizable, liveness};
 use crate::record::{self, Record};
-use crate::settings::{node_name, Settings};
+use crate::settings::{Settings, node_name};
 use crate::storage::disk;
 use crate::{node, workload};
 

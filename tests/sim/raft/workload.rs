@@ -11,7 +11,7 @@ use statemachine::op::{self, NamespaceMetadata};
 pub use statemachine::testing::harness::START;
 use statemachine::time::DAY;
 use statemachine::workflow::run;
-use statemachine::{tables, Fault, Kv};
+use statemachine::{Fault, Kv, tables};
 
 const NAMESPACE_ID: &str = "aaaaaaaa-0000-4000-8000-000000000001";
 

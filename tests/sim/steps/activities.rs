@@ -1,8 +1,8 @@
 //! Activity workers, which answer by task token or by activity id.
 
-use statemachine::op::{self, op::Kind, TaskRef};
-use statemachine::tables::{self, List, RunKey};
 use statemachine::TaskType;
+use statemachine::op::{self, TaskRef, op::Kind};
+use statemachine::tables::{self, List, RunKey};
 
 use super::{clients, tasks};
 use crate::coverage::Situation;
@@ -10,7 +10,7 @@ use crate::targets::Target;
 use crate::values::Draw;
 use crate::workers::Held;
 use crate::world::is_reject;
-use crate::{sound, Checked, Random, World};
+use crate::{Checked, Random, World, sound};
 
 pub fn poll(world: &mut World, random: &mut Random) -> Checked {
     tasks::poll_queue(world, random, TaskType::Activity).map(drop)

@@ -3,14 +3,14 @@
 use proto::temporal::api::enums::v1::ArchivalState;
 use proto::temporal::api::namespace::v1::NamespaceConfig;
 use proto::temporal::api::workflowservice::v1::UpdateNamespaceRequest;
-use statemachine::archive::{op, settings, Flush, Remove, Requeue, Root};
+use statemachine::archive::{Flush, Remove, Requeue, Root, op, settings};
 use statemachine::op::op::Kind;
-use statemachine::op::{answer, UpdateNamespace};
+use statemachine::op::{UpdateNamespace, answer};
 use statemachine::tables::{self, Table, WaitingKey};
 use statemachine::testing::archive::{kind, settle};
 
 use crate::world::SYSTEM;
-use crate::{sound, Checked, Random, World};
+use crate::{Checked, Random, World, sound};
 
 pub fn any(world: &mut World, random: &mut Random) -> Checked {
     let (namespace, shard) = (world.namespace(random), world.data_shard(random));

@@ -17,7 +17,7 @@ use super::resets;
 use crate::coverage::Situation;
 use crate::targets::Target;
 use crate::values::Draw;
-use crate::{sound, Checked, Random, World};
+use crate::{Checked, Random, World, sound};
 
 fn call(world: &mut World, random: &mut Random, target: &Target, kind: Kind) -> Checked {
     target.call(world, random, op::Kind::Batch(Op { kind: Some(kind) })).map(drop)

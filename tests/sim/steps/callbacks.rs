@@ -1,11 +1,11 @@
 //! Leaders, which report the results of completion callback requests.
 
-use statemachine::op::{op::Kind, SettleCallback};
+use statemachine::op::{SettleCallback, op::Kind};
 use statemachine::tables::{self, CallbackKey};
 
 use crate::coverage::Situation;
 use crate::targets::Target;
-use crate::{sound, Checked, Random, Violation, World};
+use crate::{Checked, Random, Violation, World, sound};
 
 /// Number of ready callbacks that a leader reads at a time.
 const PAGE_MAX: usize = 16;

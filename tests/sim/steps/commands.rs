@@ -7,16 +7,16 @@ use proto::temporal::api::enums::v1::{
     CommandType as Type, ContinueAsNewInitiator, ParentClosePolicy, WorkflowIdReusePolicy,
 };
 use proto::temporal::api::protocol::v1::Message;
+use statemachine::Rule;
 use statemachine::op::TaskRef;
 use statemachine::state::{Activity, Child, Timer};
 use statemachine::tables::{self, RunKey};
 use statemachine::time::{MILLISECOND, SECOND};
-use statemachine::Rule;
 
 use super::{nexus, updates};
 use crate::invariants::signals_once;
 use crate::values::Draw;
-use crate::{sound, Checked};
+use crate::{Checked, sound};
 
 /// The command types that do not close a run. Types listed several times are drawn more often.
 const USUAL: [Type; 14] = [
@@ -182,11 +182,7 @@ fn unchecked_id(draw: &mut Draw<'_>) -> String {
 
 /// Returns an id that is usually unused. An id that is in use makes the workflow task fail.
 fn free_id(draw: &mut Draw<'_>) -> String {
-    if draw.percent(50) {
-        draw.fresh("id")
-    } else {
-        unchecked_id(draw)
-    }
+    if draw.percent(50) { draw.fresh("id") } else { unchecked_id(draw) }
 }
 
 fn schedule_activity(draw: &mut Draw<'_>) -> ScheduleActivityTaskCommandAttributes {

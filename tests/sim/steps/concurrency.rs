@@ -3,14 +3,14 @@
 
 use statemachine::concurrency::op::Kind;
 use statemachine::concurrency::{
-    limits, queue_of, to_op, BeginEpoch, CopyTypes, Limit, UpdateConcurrencyRequest, ACTIVITIES,
+    ACTIVITIES, BeginEpoch, CopyTypes, Limit, UpdateConcurrencyRequest, limits, queue_of, to_op,
 };
 use statemachine::deployment::version::task_queue_of;
 use statemachine::op::TaskRef;
-use statemachine::{tables, Kv, QueueKey, TaskType};
+use statemachine::{Kv, QueueKey, TaskType, tables};
 
 use crate::world::SYSTEM;
-use crate::{sound, Checked, Random, World};
+use crate::{Checked, Random, World, sound};
 
 /// Sets or removes the limit for a task that is waiting.
 pub fn limit(world: &mut World, random: &mut Random) -> Checked {

@@ -1,14 +1,14 @@
 //! Leaders, which deliver messages between shards: in order or not, once or twice, and some again much later.
 
-use statemachine::op::deliver::Later;
-use statemachine::op::{op::Kind, AckOutbox, Deliver};
-use statemachine::tables;
 use statemachine::Rule;
+use statemachine::op::deliver::Later;
+use statemachine::op::{AckOutbox, Deliver, op::Kind};
+use statemachine::tables;
 
 use crate::coverage::Situation;
 use crate::invariants::delivered_once;
-use crate::world::{is_reject, Call};
-use crate::{sound, Checked, Random, World};
+use crate::world::{Call, is_reject};
+use crate::{Checked, Random, World, sound};
 
 /// Maximum deliveries that are kept to be repeated.
 const STRAGGLERS_MAX: usize = 64;

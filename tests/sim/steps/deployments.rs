@@ -11,16 +11,16 @@ use proto::temporal::api::workflow::v1::WorkflowExecutionOptions;
 use proto::temporal::api::workflowservice::v1::UpdateWorkflowExecutionOptionsRequest;
 use statemachine::deployment::reroute::misrouted;
 use statemachine::deployment::route::Stored;
-use statemachine::deployment::{version, Version};
-use statemachine::op::op::Kind;
+use statemachine::deployment::{Version, version};
 use statemachine::op::UpdateWorkflowOptions;
-use statemachine::{tables, MemoryKv, Rule, TaskType};
+use statemachine::op::op::Kind;
+use statemachine::{MemoryKv, Rule, TaskType, tables};
 
 use super::clients;
 use crate::coverage::Situation;
 use crate::view::ShardView;
 use crate::world::SYSTEM;
-use crate::{sound, versions, Checked, Random, World};
+use crate::{Checked, Random, World, sound, versions};
 
 /// Changes the deployment of a random version on the system shard.
 fn change(world: &mut World, random: &mut Random, kind: impl FnOnce(&World, &mut Random, String) -> Change) -> Checked {

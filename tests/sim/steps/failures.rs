@@ -4,13 +4,13 @@
 use std::cell::RefCell;
 
 use proto::everstep::quarantine::v1::Release;
-use statemachine::op::{op::Kind, AckOutbox, Proposal, Resync};
+use statemachine::op::{AckOutbox, Proposal, Resync, op::Kind};
 use statemachine::quarantine::{FailedDeadline, Refusal, Subject};
-use statemachine::{apply, op_metadata, tables, Txn};
+use statemachine::{Txn, apply, op_metadata, tables};
 
 use crate::values::texts;
 use crate::world::Call;
-use crate::{sound, Checked, Random, World};
+use crate::{Checked, Random, World, sound};
 
 /// Makes the next entries fail, whatever their ops are.
 pub fn fail_entries(world: &mut World, random: &mut Random) -> Checked {

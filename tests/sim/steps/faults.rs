@@ -3,9 +3,9 @@
 use proto::temporal::api::workflowservice::v1::{
     RespondWorkflowTaskCompletedRequest, RespondWorkflowTaskFailedRequest,
 };
+use statemachine::TaskType;
 use statemachine::op::{self, op::Kind};
 use statemachine::time::SECOND;
-use statemachine::TaskType;
 
 use super::{activities, commands, formats};
 use crate::invariants::{signals_once, stale_tasks};

@@ -2,12 +2,12 @@
 //! visibility rows that predate the list index.
 
 use statemachine::op::op::Kind;
-use statemachine::op::{answer, MakePostings, SwitchFormat};
-use statemachine::{tables, Format, Rule};
+use statemachine::op::{MakePostings, SwitchFormat, answer};
+use statemachine::{Format, Rule, tables};
 
 use crate::coverage::Situation;
 use crate::world::SYSTEM;
-use crate::{sound, Checked, Random, World};
+use crate::{Checked, Random, World, sound};
 
 /// Switches the cluster to the next format, or to a later one up to the world's last.
 pub fn upgrade(world: &mut World, random: &mut Random) -> Checked {

@@ -9,8 +9,8 @@ use statemachine::state::{Cluster, MemberState, Node, Placement, SlotRange, Surv
 use statemachine::tables;
 
 use super::namespaces;
-use crate::world::{is_reject, SYSTEM};
-use crate::{sound, Checked, Random, World};
+use crate::world::{SYSTEM, is_reject};
+use crate::{Checked, Random, World, sound};
 
 /// Number of nodes that a cluster begins with.
 const FIRST_NODES: u64 = 3;

@@ -8,16 +8,16 @@ use proto::temporal::api::namespace::v1::NamespaceInfo;
 use proto::temporal::api::workflowservice::v1::DescribeScheduleResponse;
 use statemachine::migration::standalone;
 use statemachine::op::op::Kind;
-use statemachine::op::{answer, EndSweep, NamespaceMetadata, Op, Proposal, Tick, TimeAndSeed};
-use statemachine::{tables, MemoryKv, Txn};
+use statemachine::op::{EndSweep, NamespaceMetadata, Op, Proposal, Tick, TimeAndSeed, answer};
+use statemachine::{MemoryKv, Txn, tables};
 
-use super::{formats, StepKind};
+use super::{StepKind, formats};
 use crate::invariants::{current_runs, no_orphans, outbox_ids, ready_rows, standalones, visible_rows};
 use crate::ops::OpName;
 use crate::shard::Shard;
 use crate::view::{RunRows, ShardView};
 use crate::world::SYSTEM;
-use crate::{require, sound, Checked, Random, World};
+use crate::{Checked, Random, World, require, sound};
 
 const NAME: &str = "migration";
 

@@ -5,17 +5,17 @@ use proto::temporal::api::enums::v1::{IndexedValueType, NamespaceState};
 use proto::temporal::api::namespace::v1::{BadBinaries, BadBinaryInfo, NamespaceConfig, UpdateNamespaceInfo};
 use proto::temporal::api::taskqueue::v1::RateLimit;
 use proto::temporal::api::workflowservice::v1::{
-    update_task_queue_config_request::RateLimitUpdate, RegisterNamespaceRequest, UpdateNamespaceRequest,
-    UpdateTaskQueueConfigRequest,
+    RegisterNamespaceRequest, UpdateNamespaceRequest, UpdateTaskQueueConfigRequest,
+    update_task_queue_config_request::RateLimitUpdate,
 };
 use statemachine::op::{self, op::Kind};
 use statemachine::system::namespace::SYSTEM_NAME;
-use statemachine::time::{duration, nanos_or_zero, HOUR, MINUTE, SECOND};
-use statemachine::{tables, TaskType};
+use statemachine::time::{HOUR, MINUTE, SECOND, duration, nanos_or_zero};
+use statemachine::{TaskType, tables};
 
-use crate::values::{Draw, CUSTOM_ATTRIBUTES};
+use crate::values::{CUSTOM_ATTRIBUTES, Draw};
 use crate::world::SYSTEM;
-use crate::{sound, Checked, Random, World};
+use crate::{Checked, Random, World, sound};
 
 /// Names of namespaces that no client uses.
 const SPARE_NAMES: [&str; 3] = ["spare", "réserve 語", SYSTEM_NAME];

@@ -6,7 +6,7 @@ use proto::temporal::api::command::v1::ScheduleNexusOperationCommandAttributes;
 use proto::temporal::api::failure::v1::failure::FailureInfo;
 use proto::temporal::api::failure::v1::{Failure, NexusHandlerFailureInfo};
 use proto::temporal::api::history::v1::history_event::Attributes;
-use proto::temporal::api::nexus::v1::{endpoint_target as target, EndpointSpec, EndpointTarget};
+use proto::temporal::api::nexus::v1::{EndpointSpec, EndpointTarget, endpoint_target as target};
 use statemachine::nexus::{operation, progress};
 use statemachine::op::op::Kind;
 use statemachine::state::Run;
@@ -17,7 +17,7 @@ use crate::targets::Target;
 use crate::values::Draw;
 use crate::view::ShardView;
 use crate::world::SYSTEM;
-use crate::{sound, Checked, Random, World};
+use crate::{Checked, Random, World, sound};
 
 /// Number of due requests that a leader reads at a time.
 const PAGE_MAX: usize = 16;

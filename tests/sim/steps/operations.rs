@@ -1,6 +1,6 @@
 //! Clients that start and end standalone Nexus operations. The steps in `nexus` answer their requests.
 
-use proto::everstep::nexus::v1::{op::Kind as Change, Command, Execution, Op, Start};
+use proto::everstep::nexus::v1::{Command, Execution, Op, Start, op::Kind as Change};
 use proto::everstep::standalone::v1::Request;
 use proto::temporal::api::enums::v1::{NexusOperationIdConflictPolicy, NexusOperationIdReusePolicy};
 use proto::temporal::api::workflowservice::v1::StartNexusOperationExecutionRequest;

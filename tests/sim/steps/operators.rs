@@ -6,7 +6,7 @@ use statemachine::tables;
 
 use super::clients::workflow;
 use crate::targets::Target;
-use crate::{sound, Checked, Random, World};
+use crate::{Checked, Random, World, sound};
 
 /// Number of workflows that an operator looks at to find one that fits a command.
 const LOOKS_MAX: usize = 6;

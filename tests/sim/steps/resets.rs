@@ -2,7 +2,7 @@
 
 use proto::temporal::api::enums::v1::{EventType, ResetReapplyExcludeType, ResetReapplyType};
 use proto::temporal::api::history::v1::HistoryEvent;
-use proto::temporal::api::workflow::v1::{post_reset_operation as post, PostResetOperation};
+use proto::temporal::api::workflow::v1::{PostResetOperation, post_reset_operation as post};
 use proto::temporal::api::workflowservice::v1::ResetWorkflowExecutionRequest;
 use statemachine::op;
 use statemachine::op::op::Kind;
@@ -11,7 +11,7 @@ use statemachine::tables::List;
 use super::clients;
 use crate::targets::Target;
 use crate::values::Draw;
-use crate::{view, Checked, Random, World};
+use crate::{Checked, Random, World, view};
 
 pub fn reset(world: &mut World, random: &mut Random) -> Checked {
     let target = base(world, random)?;

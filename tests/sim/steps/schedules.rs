@@ -1,24 +1,24 @@
 //! Clients, which create, update, trigger, backfill, pause, suspend and delete schedules.
 
-use proto::everstep::schedule::v1::{op::Kind, Create, Delete, Op, Patch, Resume, Suspend, Update};
+use proto::everstep::schedule::v1::{Create, Delete, Op, Patch, Resume, Suspend, Update, op::Kind};
 use proto::temporal::api::enums::v1::ScheduleOverlapPolicy as Overlap;
 use proto::temporal::api::schedule::v1::{
-    schedule_action::Action, BackfillRequest, Schedule, ScheduleAction, SchedulePatch, SchedulePolicies, ScheduleState,
-    TriggerImmediatelyRequest,
+    BackfillRequest, Schedule, ScheduleAction, SchedulePatch, SchedulePolicies, ScheduleState,
+    TriggerImmediatelyRequest, schedule_action::Action,
 };
 use proto::temporal::api::workflow::v1::NewWorkflowExecutionInfo;
 use proto::temporal::api::workflowservice::v1::{CreateScheduleRequest, PatchScheduleRequest, UpdateScheduleRequest};
-use statemachine::op::{op, Answer};
+use statemachine::op::{Answer, op};
 use statemachine::schedule::{self, BACKFILLS_MAX};
-use statemachine::tables::{id_text, List};
+use statemachine::tables::{List, id_text};
 use statemachine::time::{MINUTE, SECOND};
 
 use crate::api::ID_BYTES_MAX;
 use crate::coverage::Situation;
 use crate::targets::Target;
-use crate::values::{texts, Draw};
+use crate::values::{Draw, texts};
 use crate::world::is_reject;
-use crate::{sound, Checked, Random, World};
+use crate::{Checked, Random, World, sound};
 
 /// Length of the timestamp suffix that a schedule appends to its workflow ids.
 const TIME_BYTES: usize = "-2026-01-01T00:00:00Z".len();

@@ -1,12 +1,12 @@
 //! Operators change live settings, and leaders copy them to their shards.
 
 use statemachine::op::op::Kind;
-use statemachine::settings::{copy_of, PutSettings, Scope, CLUSTER};
+use statemachine::settings::{CLUSTER, PutSettings, Scope, copy_of};
 use statemachine::tables;
 use statemachine::time::SECOND;
 
 use crate::world::SYSTEM;
-use crate::{sound, Checked, Random, World};
+use crate::{Checked, Random, World, sound};
 
 pub fn put(world: &mut World, random: &mut Random) -> Checked {
     let mut stored = sound(tables::settings(&world.shards[SYSTEM].kv))?;

@@ -8,12 +8,12 @@ use statemachine::op::{AssignSlots, ChangeShards, Op, Proposal};
 use statemachine::slot::SLOTS;
 use statemachine::split::{self, layout};
 use statemachine::testing::harness::apply_to;
-use statemachine::{tables, Format};
+use statemachine::{Format, tables};
 
 use super::StepKind;
 use crate::ops::OpName;
 use crate::world::SYSTEM;
-use crate::{require, sound, Checked, Random, World};
+use crate::{Checked, Random, World, require, sound};
 
 pub fn split_a_copy(world: &mut World, random: &mut Random) -> Checked {
     let ranges = sound(tables::slot_ranges(&world.shards[SYSTEM].kv))?;

@@ -1,6 +1,6 @@
 //! Clients and operators of standalone activities. Their tasks go to the same workers as those of workflows.
 
-use proto::everstep::standalone::v1::{self as standalone, op::Kind, Op};
+use proto::everstep::standalone::v1::{self as standalone, Op, op::Kind};
 use proto::temporal::api::enums::v1::{ActivityIdConflictPolicy, ActivityIdReusePolicy};
 use proto::temporal::api::workflowservice::v1::*;
 use statemachine::op::op;
@@ -10,7 +10,7 @@ use statemachine::time::SECOND;
 use crate::known_faults::KnownFault;
 use crate::targets::Target;
 use crate::values::Draw;
-use crate::{sound, Checked, Random, World};
+use crate::{Checked, Random, World, sound};
 
 fn call(world: &mut World, random: &mut Random, target: &Target, kind: Kind) -> Checked {
     target.call(world, random, op::Kind::Standalone(Op { kind: Some(kind) })).map(drop)

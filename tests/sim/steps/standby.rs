@@ -5,12 +5,12 @@ use statemachine::op::op::Kind;
 use statemachine::op::{Op, Proposal, SealShard, TimeAndSeed};
 use statemachine::standby::{self, Advance, Begin, Cut, End, Fenced, Kind as Step, Primary, Replay};
 use statemachine::tables::{self, Table};
-use statemachine::{apply, MemoryKv, Txn};
+use statemachine::{MemoryKv, Txn, apply};
 
 use super::StepKind;
 use crate::ops::OpName;
-use crate::world::{is_reject, SYSTEM};
-use crate::{require, sound, Checked, Random, World};
+use crate::world::{SYSTEM, is_reject};
+use crate::{Checked, Random, World, require, sound};
 
 const NAME: &str = "standby";
 /// The tables that describe a cluster's own nodes and log.

@@ -1,14 +1,14 @@
 //! The leader of the system shard, which applies a namespace's new retention or its deletion to every data shard, page by page.
 
 use bytes::Bytes;
-use statemachine::op::{answer, op::Kind, ChangeRetention, DropNamespace, EndSweep};
+use statemachine::op::{ChangeRetention, DropNamespace, EndSweep, answer, op::Kind};
 use statemachine::state::Sweep;
 use statemachine::tables;
 
 use crate::coverage::Situation;
 use crate::invariants::swept;
 use crate::world::SYSTEM;
-use crate::{sound, Checked, Random, World};
+use crate::{Checked, Random, World, sound};
 
 /// The position of a sweep's next page. The sweep continues to the end of its shard even if a later sweep has replaced
 /// it.

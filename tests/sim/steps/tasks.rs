@@ -7,18 +7,18 @@ use proto::temporal::api::workflowservice::v1::respond_workflow_task_completed_r
 use proto::temporal::api::workflowservice::v1::{
     RespondWorkflowTaskCompletedRequest, RespondWorkflowTaskFailedRequest,
 };
+use statemachine::TaskType;
 use statemachine::op::op::Kind;
-use statemachine::op::{self, answer, Answer, Poller, ReturnTask, StartTask, TaskRef, UnqueueTask};
+use statemachine::op::{self, Answer, Poller, ReturnTask, StartTask, TaskRef, UnqueueTask, answer};
 use statemachine::tables::{self, RunKey};
 use statemachine::time::{MILLISECOND, SECOND};
-use statemachine::TaskType;
 
 use super::{clients, commands};
 use crate::invariants::stale_tasks;
 use crate::known_faults::KnownFault;
 use crate::values::Draw;
 use crate::workers::Held;
-use crate::{sound, versions, Checked, Random, World};
+use crate::{Checked, Random, World, sound, versions};
 
 pub fn poll(world: &mut World, random: &mut Random) -> Checked {
     poll_queue(world, random, TaskType::Workflow).map(drop)

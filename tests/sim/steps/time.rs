@@ -1,6 +1,6 @@
 //! Time, which passes in small steps and large jumps, and leaders that process what has become due.
 
-use statemachine::op::{answer, op::Kind, Tick};
+use statemachine::op::{Tick, answer, op::Kind};
 use statemachine::tables;
 use statemachine::time::{DAY, HOUR, MINUTE, SECOND};
 

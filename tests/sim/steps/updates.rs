@@ -2,11 +2,11 @@
 
 use prost::Name;
 use prost_types::Any;
-use proto::temporal::api::command::v1::{command::Attributes, Command, ProtocolMessageCommandAttributes};
+use proto::temporal::api::command::v1::{Command, ProtocolMessageCommandAttributes, command::Attributes};
 use proto::temporal::api::enums::v1::CommandType;
 use proto::temporal::api::protocol::v1::Message;
-use proto::temporal::api::update::v1::{outcome, Acceptance, Meta, Outcome, Rejection, Response};
-use statemachine::state::{update::Stage, Update};
+use proto::temporal::api::update::v1::{Acceptance, Meta, Outcome, Rejection, Response, outcome};
+use statemachine::state::{Update, update::Stage};
 
 use super::commands::command;
 use crate::values::Draw;

@@ -6,7 +6,7 @@
 
 use proto::everstep::schedule::v1::Schedule;
 use proto::temporal::api::workflowservice::v1::{RespondWorkflowTaskCompletedRequest, UpdateScheduleRequest};
-use statemachine::op::{op::Kind, AckOutbox, DeleteNamespace, Tick};
+use statemachine::op::{AckOutbox, DeleteNamespace, Tick, op::Kind};
 use statemachine::system::namespace::SYSTEM_ID;
 use statemachine::tables::{self, DeadlineKey};
 use statemachine::time::{DAY, SECOND};
@@ -20,7 +20,7 @@ use crate::settings::with_full_budget;
 use crate::targets::Target;
 use crate::view::ShardView;
 use crate::world::SYSTEM;
-use crate::{invariants, require, sound, Checked, Random, World};
+use crate::{Checked, Random, World, invariants, require, sound};
 
 /// Maximum rounds until nothing changes any more. A chain of child workflows needs several.
 const ROUNDS_MAX: usize = 60;

@@ -7,17 +7,17 @@ use std::path::Path;
 use base64::Engine;
 use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage, Kind, MessageDescriptor};
-use proto::everstep::migration::v1::{op, Op, PutRun, RunState, Wake};
+use proto::everstep::migration::v1::{Op, PutRun, RunState, Wake, op};
 use proto::temporal::api::enums::v1::WorkflowExecutionStatus;
-use proto::temporal::api::history::v1::{history_event, HistoryEvent};
-use serde_json::{json, Map, Value};
+use proto::temporal::api::history::v1::{HistoryEvent, history_event};
+use serde_json::{Map, Value, json};
+use statemachine::MemoryKv;
 use statemachine::migration::dry_run;
 use statemachine::op::NamespaceMetadata;
 use statemachine::state::Run;
 use statemachine::tables::{self, RunKey};
 use statemachine::testing::{fold, harness::START};
 use statemachine::time::DAY;
-use statemachine::MemoryKv;
 
 /// Families of scenarios whose descriptions follow from their histories alone.
 const FAMILIES: [&str; 7] = ["activity", "chain", "child", "task", "timer", "update", "workflow"];

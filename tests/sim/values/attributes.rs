@@ -6,7 +6,7 @@ use proto::temporal::api::enums::v1::IndexedValueType as Type;
 use statemachine::visibility::attributes::PREDEFINED;
 
 use super::payloads::{encoded, json};
-use super::{texts, Draw};
+use super::{Draw, texts};
 
 /// The attributes that every namespace of a world begins with.
 pub const CUSTOM_ATTRIBUTES: [(&str, Type); 7] = [

@@ -12,8 +12,8 @@ pub mod texts;
 mod times;
 
 pub use attributes::CUSTOM_ATTRIBUTES;
-use statemachine::op::NamespaceMetadata;
 use statemachine::Format;
+use statemachine::op::NamespaceMetadata;
 
 use crate::known_faults::KnownFault;
 use crate::{Random, World};

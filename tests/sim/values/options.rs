@@ -2,7 +2,7 @@
 
 use prost_types::FieldMask;
 use proto::temporal::api::activity::v1::ActivityOptions;
-use proto::temporal::api::common::v1::{callback, link, Callback, Link, Priority, RetryPolicy};
+use proto::temporal::api::common::v1::{Callback, Link, Priority, RetryPolicy, callback, link};
 use proto::temporal::api::enums::v1::VersioningBehavior;
 use proto::temporal::api::workflow::v1::versioning_override::{
     OneTimeOverride, Override, PinnedOverride, PinnedOverrideBehavior,
@@ -11,7 +11,7 @@ use proto::temporal::api::workflow::v1::{VersioningOverride, WorkflowExecutionOp
 use statemachine::callback::PER_RUN_MAX;
 use statemachine::time::{MILLISECOND, SECOND};
 
-use super::{texts, Draw};
+use super::{Draw, texts};
 use crate::api::ID_BYTES_MAX;
 
 const FAIRNESS_KEY_BYTES_MAX: usize = 64;

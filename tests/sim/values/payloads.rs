@@ -1,12 +1,12 @@
 //! Payloads, and the messages that consist of them.
 
 use bytes::Bytes;
+use proto::Message;
 use proto::failure::CAUSES_KEPT;
 use proto::temporal::api::common::v1::{Header, Memo, Payload, Payloads};
 use proto::temporal::api::enums::v1::ApplicationErrorCategory;
-use proto::temporal::api::failure::v1::{failure::FailureInfo, ApplicationFailureInfo, Failure};
+use proto::temporal::api::failure::v1::{ApplicationFailureInfo, Failure, failure::FailureInfo};
 use proto::temporal::api::sdk::v1::UserMetadata;
-use proto::Message;
 use statemachine::time::SECOND;
 
 use super::Draw;

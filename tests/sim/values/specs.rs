@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use proto::temporal::api::schedule::v1::{CalendarSpec, IntervalSpec, Range, ScheduleSpec, StructuredCalendarSpec};
-use statemachine::time::{duration, DAY, HOUR, MINUTE, SECOND};
+use statemachine::time::{DAY, HOUR, MINUTE, SECOND, duration};
 
 use super::Draw;
 use crate::known_faults::KnownFault;

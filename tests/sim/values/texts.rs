@@ -5,9 +5,9 @@ use proto::temporal::api::enums::v1::TaskQueueKind;
 use proto::temporal::api::taskqueue::v1::TaskQueue;
 
 use super::Draw;
+use crate::Random;
 use crate::api::ID_BYTES_MAX;
 use crate::known_faults::KnownFault;
-use crate::Random;
 
 /// A string length that overflows a 16-bit length prefix.
 pub const HUGE_BYTES: usize = 70_000;

@@ -1,7 +1,7 @@
 //! Durations, timestamps and cron schedules.
 
 use prost_types::{Duration, Timestamp};
-use statemachine::time::{duration, timestamp, MILLISECOND, MINUTE, SECOND, TIMEOUT_MAX};
+use statemachine::time::{MILLISECOND, MINUTE, SECOND, TIMEOUT_MAX, duration, timestamp};
 
 use super::Draw;
 use crate::api::ID_BYTES_MAX;

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use everstep_cluster::Consistency;
-use everstep_cluster::{now, Target};
+use everstep_cluster::{Target, now};
 use everstep_effects::deployments::has_pinned_workflows;
 use proto::everstep::deployment::v1::op::Kind;
 use proto::everstep::deployment::v1::{
@@ -14,12 +14,12 @@ use proto::temporal::api::workflowservice::v1::*;
 use statemachine::deployment::version::{self, UNVERSIONED};
 use statemachine::op::answer;
 use statemachine::reject::code;
-use statemachine::{tables, Reject};
+use statemachine::{Reject, tables};
 
-use super::{named_version, queues_of, routing_of, Changer};
+use super::{Changer, named_version, queues_of, routing_of};
 use crate::call::Call;
 use crate::errors::ApiError;
-use crate::frontend::{Frontend, Namespace, CALL_TIMEOUT};
+use crate::frontend::{CALL_TIMEOUT, Frontend, Namespace};
 use crate::validate;
 use crate::workflow_service::task_queue;
 

@@ -22,14 +22,14 @@ use proto::temporal::api::workflowservice::v1::{
 use statemachine::deployment::version::{self, UNVERSIONED};
 use statemachine::deployment::{deployment_not_found, version_not_found};
 use statemachine::time::timestamp_if_set;
-use statemachine::{tables, Fault, Kv, Reject};
+use statemachine::{Fault, Kv, Reject, tables};
 use tokio::time::Instant;
 
 use super::change::conflict_token;
 use super::{await_copies, named_version, queues_of};
 use crate::call::Call;
 use crate::errors::ApiError;
-use crate::frontend::{Frontend, CALL_TIMEOUT};
+use crate::frontend::{CALL_TIMEOUT, Frontend};
 use crate::workflow_service::task_queue::{describe_together, stats, stats_by_priority};
 
 /// How long a description waits for the data shards, so that a workflow can be pinned at once to a version that it shows.

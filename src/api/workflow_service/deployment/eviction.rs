@@ -8,7 +8,7 @@ use proto::everstep::deployment::v1::op::Kind;
 use proto::temporal::api::enums::v1::WorkerDeploymentVersionStatus as Status;
 use statemachine::tables;
 
-use super::{change, Changer};
+use super::{Changer, change};
 use crate::errors::ApiError;
 
 /// Deletes the oldest unused version other than `kept`. Returns false if there is none.

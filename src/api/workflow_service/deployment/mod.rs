@@ -15,13 +15,13 @@ use proto::everstep::deployment::v1::op::Kind;
 use proto::everstep::deployment::v1::{Limits, Op};
 use proto::everstep::migration_service::v1::ImportedDeployment;
 use proto::temporal::api::deployment::v1::WorkerDeploymentOptions;
-pub use registration::{register, Registrations};
+pub use registration::{Registrations, register};
 use statemachine::deployment::route::{Routes, Stored};
 use statemachine::deployment::routing::QueueRouting;
-use statemachine::deployment::{is_too_many_versions, polled, version, Version};
+use statemachine::deployment::{Version, is_too_many_versions, polled, version};
 use statemachine::op::answer;
-use statemachine::{op, tables, QueueKey, Reject, Rule};
-use tokio::time::{sleep, Instant};
+use statemachine::{QueueKey, Reject, Rule, op, tables};
+use tokio::time::{Instant, sleep};
 
 use crate::errors::ApiError;
 use crate::frontend::Frontend;

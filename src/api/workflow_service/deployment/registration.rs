@@ -11,14 +11,14 @@ use everstep_reads::requests::CountUnregistered;
 use proto::everstep::deployment::v1::op::Kind;
 use proto::everstep::deployment::v1::{Queue, Register};
 use statemachine::deployment::routing::is_registered;
-use statemachine::deployment::{Version, MORE_QUEUES_MAX};
+use statemachine::deployment::{MORE_QUEUES_MAX, Version};
 use statemachine::reject::code;
-use statemachine::{tables, QueueKey, Rule};
-use tokio::time::{sleep, timeout_at, Instant};
+use statemachine::{QueueKey, Rule, tables};
+use tokio::time::{Instant, sleep, timeout_at};
 
-use super::{local_rows, Changer, COPY_CHECK_INTERVAL, COPY_TIMEOUT};
+use super::{COPY_CHECK_INTERVAL, COPY_TIMEOUT, Changer, local_rows};
 use crate::errors::ApiError;
-use crate::frontend::{Frontend, CALL_TIMEOUT};
+use crate::frontend::{CALL_TIMEOUT, Frontend};
 
 /// This node's requests that add to deployments. Deployments share the lines by a hash of their names.
 #[derive(Default)]

@@ -4,9 +4,9 @@ mod keys;
 
 use serde_json::Value;
 
-pub use self::keys::{Rule, KEYS};
 use self::keys::{BURST_RATIO, FAMILIES};
-use super::{duration, Config};
+pub use self::keys::{KEYS, Rule};
+use super::{Config, duration};
 
 /// What a key's value means to Everstep.
 #[derive(Debug, PartialEq)]
@@ -24,11 +24,7 @@ fn rule(name: &str) -> Option<&'static Rule> {
 
 /// Returns the setting that stands for one of Temporal's keys.
 pub fn counterpart(name: &str) -> Option<&'static str> {
-    if let Rule::Sets(ours) = rule(name)? {
-        Some(ours)
-    } else {
-        None
-    }
+    if let Rule::Sets(ours) = rule(name)? { Some(ours) } else { None }
 }
 
 /// Splits `key=json`.

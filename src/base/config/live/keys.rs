@@ -3,11 +3,11 @@
 //! Addresses, TLS, authentication, Raft and memory are not among them, and the operators' RPCs read none of them. So no
 //! stored value can keep an operator from changing it again.
 
-use serde::de::DeserializeOwned;
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 use toml::{Table, Value};
 
-use crate::config::{document, duration, file, Config};
+use crate::config::{Config, document, duration, file};
 
 const VALUE_BYTES_MAX: usize = 64;
 const RUN_GAP_MAX: std::time::Duration = std::time::Duration::from_secs(3600);

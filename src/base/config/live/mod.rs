@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use parking_lot::RwLock;
-use statemachine::settings::{self, Settings, CLUSTER};
+use statemachine::settings::{self, CLUSTER, Settings};
 
 pub use self::keys::{Key, Scope};
 use super::Config;

@@ -1,7 +1,7 @@
 //! Tests that the explanation of a failed connection names the TLS mistake, whichever side made it.
 
-use proto::grpc::health::v1::health_client::HealthClient;
 use proto::grpc::health::v1::HealthCheckRequest;
+use proto::grpc::health::v1::health_client::HealthClient;
 use tonic::transport::Endpoint;
 
 use super::*;

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use everstep_base::config::live::{Key, Resolved};
 use everstep_base::config::Config;
+use everstep_base::config::live::{Key, Resolved};
 use everstep_reads::requests::CountOverLimits;
 use proto::everstep::admin::v1::NodeStatus;
-use statemachine::settings::{Settings, CLUSTER};
+use statemachine::settings::{CLUSTER, Settings};
 use statemachine::state::Namespace;
 use tokio::time::Instant;
 
@@ -44,11 +44,7 @@ const ENDED: &str = "have reached it, and are terminated at their next step; so 
 const ATTRIBUTES: &str = "exceed it; any workflow that does is terminated when it changes its search attributes";
 
 pub(super) fn scope_name(namespace: &str) -> String {
-    if namespace == CLUSTER {
-        "the cluster".into()
-    } else {
-        format!("the namespace {namespace:?}")
-    }
+    if namespace == CLUSTER { "the cluster".into() } else { format!("the namespace {namespace:?}") }
 }
 
 /// Returns a sentence for each limit that falls from the first settings to the second. Any node may lead a shard, so the

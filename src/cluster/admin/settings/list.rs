@@ -1,10 +1,10 @@
 //! Lists the live settings, each with the source of its value.
 
-use everstep_base::config::live::Key;
 use everstep_base::config::Config;
+use everstep_base::config::live::Key;
 use proto::everstep::admin::v1::{ListSettingsRequest, ListSettingsResponse, NodeStatus, Setting};
-use statemachine::settings::{Value, CLUSTER};
-use statemachine::{state, tables, Format, Rule};
+use statemachine::settings::{CLUSTER, Value};
+use statemachine::{Format, Rule, state, tables};
 use tonic::Status;
 
 use super::internal;

@@ -7,16 +7,16 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use everstep_base::boxed;
-use everstep_base::config::live::{Key, Resolved, Scope};
 use everstep_base::config::Config;
+use everstep_base::config::live::{Key, Resolved, Scope};
 use everstep_reads::requests::GetLimitsVersion;
 use futures::future::join_all;
 use proto::everstep::admin::v1::{self as admin, SettingChange};
 use statemachine::op::op::Kind;
-use statemachine::settings::{changed_meanwhile, PutSettings, Settings, Value, CLUSTER, VALUES_MAX};
+use statemachine::settings::{CLUSTER, PutSettings, Settings, VALUES_MAX, Value, changed_meanwhile};
 use statemachine::text::truncate;
-use statemachine::{tables, Fault, Kv, Rule};
-use tokio::time::{sleep, Instant};
+use statemachine::{Fault, Kv, Rule, tables};
+use tokio::time::{Instant, sleep};
 use tonic::Status;
 
 use super::service::{AdminService, REQUEST_TIMEOUT};
@@ -195,7 +195,9 @@ fn note(
     } else if list::quota(key, namespace).is_some() {
         Some(format!("the namespace's quota overrides {name}: see `everstep namespace limits`"))
     } else if key == Key::BlobBytes && after.limits.blob_bytes > message_max {
-        Some(format!("requests above {message_max} bytes are still refused: raise frontend.message_bytes_max in each node's file"))
+        Some(format!(
+            "requests above {message_max} bytes are still refused: raise frontend.message_bytes_max in each node's file"
+        ))
     } else {
         (change.namespace == CLUSTER && others > 0)
             .then(|| format!("namespaces that keep their own value of {name}: {others}"))

@@ -10,12 +10,12 @@ use futures::future::join_all;
 use proto::everstep::admin::v1::{ClusterStatusResponse, ShardStatus};
 use statemachine::state::MemberState;
 use tokio::sync::watch;
-use tokio::time::{sleep, Instant};
+use tokio::time::{Instant, sleep};
 
 use super::{Neighbours, Phase};
+use crate::Server;
 use crate::health::liveness::{takes_entries, up_to_date};
 use crate::health::problems::shard_name;
-use crate::Server;
 
 /// Smallest cluster that has a quorum without one of its nodes.
 const NODES_MIN: usize = 3;
@@ -118,8 +118,8 @@ fn need(status: &ClusterStatusResponse, phases: &BTreeMap<String, Phase>) -> Nee
 
 #[cfg(test)]
 mod tests {
-    use proto::everstep::admin::v1::{FollowerStatus, NodeStatus, ReplicaStatus};
     use Phase::{Empty, Running, Stopping, WaitingToStop};
+    use proto::everstep::admin::v1::{FollowerStatus, NodeStatus, ReplicaStatus};
 
     use super::*;
 

@@ -9,7 +9,7 @@ use everstep_base::config::duration;
 use futures::future::join_all;
 use proto::everstep::lifecycle::v1::lifecycle_client::LifecycleClient;
 use proto::everstep::lifecycle::v1::{InitRequest, Phase, Restore};
-use tokio::time::{sleep, Instant};
+use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 
 use super::Neighbours;

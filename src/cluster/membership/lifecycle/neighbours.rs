@@ -3,8 +3,8 @@
 use std::io::ErrorKind;
 use std::time::Duration;
 
-use everstep_base::config::address::is_loopback;
 use everstep_base::config::Config;
+use everstep_base::config::address::is_loopback;
 use everstep_base::tls::Connector;
 use everstep_base::transport;
 use futures::future::join_all;

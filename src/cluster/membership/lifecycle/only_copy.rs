@@ -7,19 +7,19 @@ use std::path::Path;
 use anyhow::bail;
 use everstep_base::{blocking, boxed};
 use everstep_raft::applied_hash::{exclude_each_other, id, lacks_term_of, term_won_twice, with_log};
-use everstep_raft::{too_old, Origin};
+use everstep_raft::{Origin, too_old};
 use everstep_storage::identity::{self, Note};
-use everstep_storage::{truncated, LogId, StoppedNode, StoreError};
+use everstep_storage::{LogId, StoppedNode, StoreError, truncated};
 use futures::future::join_all;
 use proto::everstep::admin::v1::{AppliedHash, GreetRequest, GreetResponse, Uptime};
 use statemachine::split::layout;
 use statemachine::tables;
 
-use super::entry::is_obsolete;
 use super::Neighbours;
+use super::entry::is_obsolete;
+use crate::SYSTEM_SHARD;
 use crate::health::{replaced, rollback};
 use crate::membership::revived_parent;
-use crate::SYSTEM_SHARD;
 
 /// The members' answers, by their addresses.
 type Answers = BTreeMap<String, GreetResponse>;

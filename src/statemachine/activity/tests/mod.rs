@@ -10,19 +10,19 @@ use proto::temporal::api::activity::v1::ActivityOptions;
 use proto::temporal::api::command::v1::{command::Attributes as Ask, *};
 use proto::temporal::api::common::v1::*;
 use proto::temporal::api::enums::v1::{CommandType, RetryState, TimeoutType};
-use proto::temporal::api::failure::v1::{failure::FailureInfo, ApplicationFailureInfo, Failure};
+use proto::temporal::api::failure::v1::{ApplicationFailureInfo, Failure, failure::FailureInfo};
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::*;
 use proto::temporal::api::taskqueue::v1::TaskQueue;
 use proto::temporal::api::workflowservice::v1::*;
 
 use super::{start, texts};
-use crate::op::{self, answer, op::Kind, TaskRef};
+use crate::op::{self, TaskRef, answer, op::Kind};
 use crate::reject::code;
 use crate::state::Activity;
 use crate::testing::Harness;
-use crate::time::{duration, nanos_of, MILLISECOND, SECOND};
-use crate::{tables, Context, TaskType, Txn};
+use crate::time::{MILLISECOND, SECOND, duration, nanos_of};
+use crate::{Context, TaskType, Txn, tables};
 
 const TOO_BIG: usize = 2 << 20;
 

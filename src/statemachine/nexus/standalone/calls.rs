@@ -1,22 +1,22 @@
 //! Clients' requests: start, cancel, terminate and delete. An operation id remembers its latest requests, so that a
 //! retried one gets its first answer and does not act on a newer run.
 
-use proto::everstep::nexus::v1::{outcome, Command, Execution as Row, Operation, Start};
-use proto::everstep::standalone::v1::{answer::Kind, Answer, Call, Request, Started};
+use proto::everstep::nexus::v1::{Command, Execution as Row, Operation, Start, outcome};
+use proto::everstep::standalone::v1::{Answer, Call, Request, Started, answer::Kind};
 use proto::temporal::api::enums::v1::{
     NexusOperationExecutionStatus as Status, NexusOperationIdConflictPolicy as Conflict,
     NexusOperationIdReusePolicy as Reuse,
 };
 use proto::temporal::api::errordetails::v1::NexusOperationExecutionAlreadyStartedFailure;
-use proto::temporal::api::failure::v1::{failure::FailureInfo, Failure, TerminatedFailureInfo};
+use proto::temporal::api::failure::v1::{Failure, TerminatedFailureInfo, failure::FailureInfo};
 use proto::temporal::api::workflowservice::v1::StartNexusOperationExecutionRequest as StartRequest;
 
-use super::{list_entry, removal, Execution, NO_EVENT};
+use super::{Execution, NO_EVENT, list_entry, removal};
 use crate::nexus::operation;
 use crate::op::answer;
-use crate::reject::{code, Decided};
+use crate::reject::{Decided, code};
 use crate::tables::{self, RunKey};
-use crate::time::{nanos_or_zero, TIMEOUT_MAX};
+use crate::time::{TIMEOUT_MAX, nanos_or_zero};
 use crate::{Context, Fault, Reject};
 
 /// Number of recent requests that an operation id remembers.

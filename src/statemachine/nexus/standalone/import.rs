@@ -7,12 +7,12 @@ use proto::everstep::standalone::v1::Latest;
 use proto::temporal::api::enums::v1::NexusOperationExecutionStatus as Status;
 use proto::temporal::api::workflowservice::v1::StartNexusOperationExecutionRequest as Request;
 
-use super::{list_entry, removal, Execution, NO_EVENT};
+use super::{Execution, NO_EVENT, list_entry, removal};
 use crate::migration::check::{self, require};
 use crate::migration::standalone::incomplete;
 use crate::op::NamespaceMetadata;
 use crate::reject::Decided;
-use crate::{tables, Context};
+use crate::{Context, tables};
 
 pub fn put(ctx: &mut Context<'_, '_>, namespace: &NamespaceMetadata, rows: &OperationRows) -> Decided<()> {
     let (row, request) = rows.execution.as_ref().zip(rows.request.as_ref()).ok_or_else(incomplete)?;

@@ -10,7 +10,7 @@ use super::Execution;
 use crate::tables::{List, VisibleKey};
 use crate::time::{duration, timestamp};
 use crate::workflow::keywords::keyword_payload;
-use crate::{visibility, Context, Fault};
+use crate::{Context, Fault, visibility};
 
 /// The search attributes that hold the service and the request id. No custom attribute can have these names.
 pub const SERVICE: &str = "TemporalNexusService";

@@ -10,8 +10,8 @@ mod list_entry;
 pub mod progress;
 pub mod removal;
 
-pub use list_entry::{status_of, REQUEST_ID, SERVICE};
-use proto::everstep::nexus::v1::{outcome, Execution as Row, Operation, Outcome};
+pub use list_entry::{REQUEST_ID, SERVICE, status_of};
+use proto::everstep::nexus::v1::{Execution as Row, Operation, Outcome, outcome};
 use proto::temporal::api::enums::v1::NexusOperationExecutionStatus as Status;
 
 use super::operation;

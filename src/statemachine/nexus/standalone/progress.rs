@@ -1,14 +1,14 @@
 //! Moves a standalone operation on: by a handler's reply, by its callback, or by a deadline.
 
-use proto::everstep::nexus::v1::{outcome, Complete, OperationRef, Settle};
+use proto::everstep::nexus::v1::{Complete, OperationRef, Settle, outcome};
 use proto::temporal::api::enums::v1::NexusOperationExecutionStatus as Status;
 
-use super::{removal, Execution};
+use super::{Execution, removal};
 use crate::nexus::operation::{self, Progress};
 use crate::nexus::progress::bounded;
 use crate::reject::Decided;
 use crate::tables::DeadlineKey;
-use crate::{failure, Context, Reject};
+use crate::{Context, Reject, failure};
 
 fn named(ctx: &Context<'_, '_>, wanted: &OperationRef) -> Decided<Option<Execution>> {
     let found = Execution::find(ctx.txn, &wanted.namespace_id, &wanted.workflow_id, &wanted.run_id)?;

@@ -2,11 +2,11 @@
 
 use proto::everstep::nexus::v1::Execution as Row;
 
-use super::{list_entry, Execution};
+use super::{Execution, list_entry};
 use crate::reject::Decided;
 use crate::tables::{self, DeadlineKey, DeadlineKind, RunKey};
 use crate::time::SECOND;
-use crate::{retention, Context};
+use crate::{Context, retention};
 
 /// How long a deleted execution's ids are kept to recognise retries. No node retries a request for this long.
 const CALLS_KEPT: i64 = 120 * SECOND;

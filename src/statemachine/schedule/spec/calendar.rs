@@ -8,7 +8,7 @@ use chrono::{DateTime, Datelike, NaiveDate, NaiveTime};
 use proto::temporal::api::schedule::v1::StructuredCalendarSpec;
 
 use super::field::{YEAR_MAX, YEAR_MIN};
-use super::time_of_day::{bits, has, TimeOfDay, DAY};
+use super::time_of_day::{DAY, TimeOfDay, bits, has};
 
 /// A calendar, with each field's matching values as a bit set.
 #[derive(Debug)]

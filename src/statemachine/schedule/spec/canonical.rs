@@ -2,10 +2,10 @@
 
 use std::mem::take;
 
-use proto::temporal::api::schedule::v1::{CalendarSpec, ScheduleSpec, StructuredCalendarSpec};
 use proto::Message;
+use proto::temporal::api::schedule::v1::{CalendarSpec, ScheduleSpec, StructuredCalendarSpec};
 
-use super::field::{self, ranges_mut, FIELDS};
+use super::field::{self, FIELDS, ranges_mut};
 use super::{cron, interval};
 use crate::time_zones::Zone;
 

@@ -2,8 +2,8 @@
 
 use proto::temporal::api::schedule::v1::IntervalSpec;
 
-use super::time_of_day::{TimeOfDay, MINUTE};
-use crate::time::{nanos_or_zero, SECOND};
+use super::time_of_day::{MINUTE, TimeOfDay};
+use crate::time::{SECOND, nanos_or_zero};
 
 /// Validates an interval. Error messages are Temporal's.
 pub fn check(spec: &IntervalSpec) -> Result<(), String> {

@@ -2,7 +2,7 @@
 
 use proto::temporal::api::schedule::v1::ScheduleSpec;
 
-use crate::time::{nanos_or_zero, MILLISECOND};
+use crate::time::{MILLISECOND, nanos_or_zero};
 
 #[derive(Debug)]
 pub struct Jitter {

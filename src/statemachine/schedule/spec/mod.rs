@@ -21,9 +21,9 @@ mod times;
 use proto::temporal::api::schedule::v1::ScheduleSpec;
 pub use times::{Next, Times};
 
+use crate::Reject;
 use crate::reject::Decided;
 use crate::time_zones::Rules;
-use crate::Reject;
 
 /// The beginning of the message for an invalid specification.
 const INVALID: &str = "Invalid schedule spec";

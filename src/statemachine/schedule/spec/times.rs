@@ -10,13 +10,13 @@ use std::cell::Cell;
 use proto::everstep::schedule::v1::LocalTime;
 use proto::temporal::api::schedule::v1::ScheduleSpec;
 
+use super::Time;
 use super::calendar::Calendar;
 use super::interval::Interval;
 use super::jitter::Jitter;
-use super::time_of_day::{TimeOfDay, HOUR, MINUTE};
-use super::Time;
-use crate::time::{nanos_of_timestamp, SECOND};
-use crate::time_zones::{Rules, Span, Zone, REACH};
+use super::time_of_day::{HOUR, MINUTE, TimeOfDay};
+use crate::time::{SECOND, nanos_of_timestamp};
+use crate::time_zones::{REACH, Rules, Span, Zone};
 use crate::{Fault, Rule};
 
 /// Costs in steps of an entry's budget: of finding one calendar's next time, of preparing a search, and of preparing one

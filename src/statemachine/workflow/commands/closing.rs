@@ -1,6 +1,7 @@
 //! The commands that complete, fail or cancel a run. A completed or failed run may get a successor: a retry, or the
 //! next run of its cron schedule.
 
+use proto::Message;
 use proto::temporal::api::command::v1::{
     CancelWorkflowExecutionCommandAttributes, CompleteWorkflowExecutionCommandAttributes,
     FailWorkflowExecutionCommandAttributes,
@@ -11,13 +12,12 @@ use proto::temporal::api::history::v1::{
     WorkflowExecutionCanceledEventAttributes, WorkflowExecutionCompletedEventAttributes,
     WorkflowExecutionFailedEventAttributes,
 };
-use proto::Message;
 
 use super::properties::check_blob;
-use super::{missing_attributes, Refused, Scope};
+use super::{Refused, Scope, missing_attributes};
 use crate::workflow::run::Extras;
 use crate::workflow::start::NewRun;
-use crate::workflow::{next_run, Run};
+use crate::workflow::{Run, next_run};
 use crate::{Context, Rule};
 
 type Successor = Option<(String, NewRun)>;

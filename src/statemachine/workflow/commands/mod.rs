@@ -5,19 +5,19 @@ pub(crate) mod properties;
 
 use std::collections::BTreeMap;
 
-use proto::temporal::api::command::v1::command::Attributes;
 use proto::temporal::api::command::v1::Command;
+use proto::temporal::api::command::v1::command::Attributes;
 use proto::temporal::api::enums::v1::{CommandType, WorkflowTaskFailedCause as Cause};
 
+use super::Run;
 use super::run::Extras;
 use super::start::NewRun;
-use super::Run;
 use crate::activity::{self, EagerTarget};
 use crate::op::{self, NamespaceMetadata};
 use crate::reject::Stop;
 use crate::text::pascal_case;
 use crate::update::messages::Messages;
-use crate::{child, nexus, timer, Context, Fault, Reject, Rule};
+use crate::{Context, Fault, Reject, Rule, child, nexus, timer};
 
 pub(crate) const ID_LENGTH_MAX: usize = 1000;
 

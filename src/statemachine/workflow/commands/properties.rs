@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use proto::Message;
 use proto::temporal::api::command::v1::{
     ModifyWorkflowPropertiesCommandAttributes, ProtocolMessageCommandAttributes, RecordMarkerCommandAttributes,
     UpsertWorkflowSearchAttributesCommandAttributes,
@@ -13,13 +14,12 @@ use proto::temporal::api::history::v1::{
     MarkerRecordedEventAttributes, UpsertWorkflowSearchAttributesEventAttributes,
     WorkflowPropertiesModifiedEventAttributes,
 };
-use proto::Message;
 
-use super::{check_id, missing_attributes, Refused, Scope};
+use super::{Refused, Scope, check_id, missing_attributes};
 use crate::visibility::attributes;
+use crate::workflow::Run;
 use crate::workflow::evolve::{deletes_memo_field, is_null, merge};
 use crate::workflow::run::Extras;
-use crate::workflow::Run;
 use crate::{Context, Rule};
 
 /// Limits a memo's complexity: an entry's budget must cover merging the memo this many times.

@@ -14,7 +14,7 @@ use crate::reject::Decided;
 use crate::state::ResetDraft;
 use crate::tables::{self, DeadlineKey, DeadlineKind, RunKey};
 use crate::time::SECOND;
-use crate::workflow::{cleanup, run, Run};
+use crate::workflow::{Run, cleanup, run};
 use crate::{Context, Fault, Reject, Rule};
 
 /// Maximum number of runs in a chain whose events a reset reapplies.

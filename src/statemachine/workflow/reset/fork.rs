@@ -2,7 +2,7 @@
 
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::enums::v1::WorkflowTaskFailedCause as Cause;
-use proto::temporal::api::failure::v1::{failure::FailureInfo, Failure, ResetWorkflowFailureInfo};
+use proto::temporal::api::failure::v1::{Failure, ResetWorkflowFailureInfo, failure::FailureInfo};
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::{
     HistoryEvent, WorkflowTaskFailedEventAttributes, WorkflowTaskStartedEventAttributes,
@@ -10,8 +10,8 @@ use proto::temporal::api::history::v1::{
 
 use crate::reject::Decided;
 use crate::tables::{self, HistoryBatch};
-use crate::workflow::{close::SERVER_IDENTITY, start, Run};
-use crate::{activity, state, timer, Context, Reject, Rule};
+use crate::workflow::{Run, close::SERVER_IDENTITY, start};
+use crate::{Context, Reject, Rule, activity, state, timer};
 
 /// Request id in the WorkflowTaskStarted event that a reset writes itself, without a worker's poll.
 const NO_REQUEST: &str = "emptyUuid";

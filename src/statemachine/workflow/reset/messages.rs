@@ -11,7 +11,7 @@ use crate::op::{AskChild, CancelExternal, ChildRef, NamespaceMetadata, SignalExt
 use crate::reject::Decided;
 use crate::state::{Child, External};
 use crate::workflow::Run;
-use crate::{child, external, outbox, tables, Context, Fault, Rule};
+use crate::{Context, Fault, Rule, child, external, outbox, tables};
 
 /// Withdraws the old run's messages that are still in the outbox.
 pub fn withdraw(ctx: &mut Context<'_, '_>, run: &Run) -> Decided<()> {

@@ -19,16 +19,16 @@ pub(crate) mod messages;
 mod post_reset;
 mod reapply;
 
-pub use draft::expire as expire_draft;
 use draft::Draft;
+pub use draft::expire as expire_draft;
 use proto::temporal::api::history::v1::WorkflowExecutionTerminatedEventAttributes;
 use proto::temporal::api::workflowservice::v1::ResetWorkflowExecutionRequest;
 
 use super::run::{self, Extras};
-use super::{close, retried_calls, task, Run};
-use crate::op::{answer, ResetWorkflowAnswer};
-use crate::reject::{code, Decided, Stop};
-use crate::{callback, checked, concurrency, state, tables, Context, Reject, Rule};
+use super::{Run, close, retried_calls, task};
+use crate::op::{ResetWorkflowAnswer, answer};
+use crate::reject::{Decided, Stop, code};
+use crate::{Context, Reject, Rule, callback, checked, concurrency, state, tables};
 
 /// Identity in the Terminated event of the open run that a reset replaces.
 const IDENTITY: &str = "history-resetter";

@@ -5,10 +5,10 @@ use proto::temporal::api::history::v1::WorkflowExecutionSignaledEventAttributes;
 use proto::temporal::api::workflow::v1::post_reset_operation::Variant;
 use proto::temporal::api::workflowservice::v1::ResetWorkflowExecutionRequest;
 
+use crate::Context;
 use crate::reject::Decided;
 use crate::workflow::run::Extras;
-use crate::workflow::{options, signal, Run};
-use crate::Context;
+use crate::workflow::{Run, options, signal};
 
 pub fn all(ctx: &mut Context<'_, '_>, run: &mut Run, request: &ResetWorkflowExecutionRequest) -> Decided<()> {
     for variant in request.post_reset_operations.iter().filter_map(|operation| operation.variant.as_ref()) {

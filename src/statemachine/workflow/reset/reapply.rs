@@ -8,13 +8,13 @@ use proto::temporal::api::history::v1::{HistoryEvent, WorkflowExecutionUpdateAdm
 use proto::temporal::api::update::v1::Request;
 use proto::temporal::api::workflowservice::v1::ResetWorkflowExecutionRequest;
 
+use crate::Context;
 use crate::reject::Decided;
 use crate::state::update::Stage;
 use crate::tables;
 use crate::update::admit::id_of;
 use crate::workflow::run::Extras;
-use crate::workflow::{start, Run};
-use crate::Context;
+use crate::workflow::{Run, start};
 
 /// Kinds of events that are not reapplied.
 #[derive(Debug, Clone, Copy, Default)]

@@ -1,8 +1,8 @@
 //! Backfills a schedule, after the user has confirmed the number of workflows that this starts.
 
+use axum::Extension;
 use axum::extract::Path;
 use axum::response::{IntoResponse, Response};
-use axum::Extension;
 use everstep_reads::schedules::MATCHING_TIMES_MAX;
 use maud::html;
 use proto::temporal::api::schedule::v1::{BackfillRequest, SchedulePatch};
@@ -11,6 +11,7 @@ use statemachine::time::{nanos_of_timestamp, timestamp};
 use tonic::Status;
 
 use super::schedule_link;
+use crate::User;
 use crate::format::counted;
 use crate::input::{self, Fields};
 use crate::notice::done;
@@ -18,7 +19,6 @@ use crate::page::Tab;
 use crate::pages::error::ErrorPage;
 use crate::pages::forms::{choice, confirmation, hidden, question, submit_drastic};
 use crate::pages::parts::time;
-use crate::User;
 
 /// Overlap policies offered for a backfill. The schedule's own policy is not the default, because the usual policy,
 /// Skip, would drop every start but the first.

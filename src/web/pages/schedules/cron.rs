@@ -78,11 +78,7 @@ fn field(ranges: &[Range], least: i32, most: i32) -> String {
             _ => format!("{values}/{step}"),
         }
     };
-    if ranges.is_empty() {
-        "never".into()
-    } else {
-        ranges.iter().map(text).collect::<Vec<_>>().join(",")
-    }
+    if ranges.is_empty() { "never".into() } else { ranges.iter().map(text).collect::<Vec<_>>().join(",") }
 }
 
 #[cfg(test)]

@@ -1,10 +1,10 @@
 //! Form that creates and changes schedules: the usual options as fields, and all of them as JSON.
 
+use axum::Extension;
 use axum::extract::Path;
 use axum::response::Response;
-use axum::Extension;
 use everstep_base::proto_json;
-use maud::{html, Markup};
+use maud::{Markup, html};
 use proto::temporal::api::schedule::v1::schedule_action::Action;
 use proto::temporal::api::schedule::v1::{IntervalSpec, Schedule, ScheduleSpec};
 use proto::temporal::api::workflow::v1::NewWorkflowExecutionInfo;
@@ -15,16 +15,16 @@ use statemachine::time::timestamp;
 use tonic::{Code, Status};
 
 use super::{cron, schedule_link, times};
+use crate::User;
 use crate::api::Api;
 use crate::format;
 use crate::input::{self, Fields};
 use crate::link::Link;
 use crate::notice::done;
 use crate::page::{Page, Tab};
-use crate::pages::error::{explained, ErrorPage};
+use crate::pages::error::{ErrorPage, explained};
 use crate::pages::forms::{arguments_area, check_box, choice, hidden, request_id, submit, text_area, text_field};
 use crate::pages::start_fields::StartFields;
-use crate::User;
 
 const OVERLAPS: [(&str, &str); 6] = [
     ("1", "Skip the new one"),

@@ -7,9 +7,9 @@ mod one;
 mod pause_many;
 mod words;
 
-use axum::extract::{Path, Query};
 use axum::Extension;
-use maud::{html, Markup};
+use axum::extract::{Path, Query};
+use maud::{Markup, html};
 use prost_types::Timestamp;
 use proto::temporal::api::schedule::v1::{ScheduleListEntry, ScheduleSpec};
 use proto::temporal::api::workflowservice::v1::ListSchedulesRequest;
@@ -20,10 +20,10 @@ pub(crate) use self::one::{act, page};
 pub(crate) use self::pause_many::change as change_many;
 use super::error::ErrorPage;
 use super::forms::{encoded, id_of};
-use super::parts::{heading, label, older, status_label, time, time_after, PageOf, PAGE_SIZE};
+use super::parts::{PAGE_SIZE, PageOf, heading, label, older, status_label, time, time_after};
+use crate::User;
 use crate::link::Link;
 use crate::page::{Page, Tab};
-use crate::User;
 
 /// Number of upcoming start times shown for a schedule.
 const NEXT_MAX: usize = 5;
@@ -86,11 +86,7 @@ fn row(namespace: &str, entry: &ScheduleListEntry, may_change: bool) -> Markup {
 }
 
 fn state_label(is_paused: bool) -> Markup {
-    if is_paused {
-        label("orange", "Paused")
-    } else {
-        label("green", "Active")
-    }
+    if is_paused { label("orange", "Paused") } else { label("green", "Active") }
 }
 
 /// Describes a schedule's spec in words, and lists its next start times.

@@ -1,9 +1,9 @@
 //! A schedule's page: its start times, workflow, recent runs and actions.
 
+use axum::Extension;
 use axum::extract::Path;
 use axum::response::Response;
-use axum::Extension;
-use maud::{html, Markup};
+use maud::{Markup, html};
 use proto::temporal::api::schedule::v1::schedule_action::Action;
 use proto::temporal::api::schedule::v1::{
     ScheduleActionResult, ScheduleInfo, SchedulePatch, ScheduleState, TriggerImmediatelyRequest,
@@ -14,6 +14,7 @@ use tonic::{Code, Status};
 
 use super::pause_many::notes_after_pause;
 use super::{schedule_link, state_label, times};
+use crate::User;
 use crate::api::Api;
 use crate::input::Fields;
 use crate::notice::done;
@@ -22,7 +23,6 @@ use crate::pages::error::ErrorPage;
 use crate::pages::forms::{action, dialog, drastic, hidden, id_of, menu, opener, reason_field, submit, text_field};
 use crate::pages::parts::{copyable, detail, heading, status_label, task_queue_link, time, workflow_link};
 use crate::pages::{payloads, quarantine};
-use crate::User;
 
 pub(crate) async fn page(
     Extension(api): User,

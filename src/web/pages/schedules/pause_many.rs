@@ -6,10 +6,10 @@
 
 use std::collections::HashSet;
 
+use axum::Extension;
 use axum::extract::Path;
 use axum::response::{IntoResponse, Response};
-use axum::Extension;
-use futures::{stream, StreamExt};
+use futures::{StreamExt, stream};
 use maud::html;
 use proto::temporal::api::schedule::v1::{ScheduleListInfo, SchedulePatch};
 use proto::temporal::api::workflowservice::v1::{ListSchedulesRequest, PatchScheduleRequest};
@@ -17,15 +17,15 @@ use statemachine::schedule::NOTES_BYTES_MAX;
 use statemachine::text::truncate;
 use tonic::Status;
 
+use crate::User;
 use crate::api::Api;
 use crate::format::counted;
 use crate::input::Fields;
 use crate::notice::done;
 use crate::page::{Page, Tab};
-use crate::pages::error::{explained, ErrorPage};
+use crate::pages::error::{ErrorPage, explained};
 use crate::pages::forms::{confirmation, hidden, question, submit_drastic};
 use crate::pages::parts::short_list;
-use crate::User;
 
 const PAUSED_ALL: &str = "[Pause all]";
 const PAUSED_SELECTED: &str = "[Paused]";

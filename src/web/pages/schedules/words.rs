@@ -173,11 +173,7 @@ fn list(values: &[i32], name: impl Fn(i32) -> String) -> String {
 
 fn joined(mut parts: Vec<String>) -> String {
     let last = parts.pop().unwrap_or_default();
-    if parts.is_empty() {
-        last
-    } else {
-        format!("{} and {last}", parts.join(", "))
-    }
+    if parts.is_empty() { last } else { format!("{} and {last}", parts.join(", ")) }
 }
 
 #[cfg(test)]

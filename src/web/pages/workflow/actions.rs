@@ -1,6 +1,6 @@
 //! The action buttons on a run's pages. Rarely used actions are in a menu.
 
-use maud::{html, Markup};
+use maud::{Markup, html};
 use proto::temporal::api::enums::v1::WorkflowExecutionStatus as Status;
 
 use super::{Described, Run};

@@ -1,9 +1,9 @@
 //! Shows a run's pending activities, and pauses, resumes or retries them.
 
+use axum::Extension;
 use axum::extract::Path;
 use axum::response::Response;
-use axum::Extension;
-use maud::{html, Markup};
+use maud::{Markup, html};
 use proto::temporal::api::enums::v1::PendingActivityState as State;
 use proto::temporal::api::workflow::v1::PendingActivityInfo;
 use proto::temporal::api::workflowservice::v1 as service;
@@ -11,6 +11,7 @@ use statemachine::time::nanos_of_timestamp;
 use tonic::Status;
 
 use super::{Described, Run};
+use crate::User;
 use crate::api::Api;
 use crate::format::pascal;
 use crate::input::Fields;
@@ -19,7 +20,6 @@ use crate::pages::error::ErrorPage;
 use crate::pages::forms::{button, id_of};
 use crate::pages::parts::{label, time_after};
 use crate::pages::payloads;
-use crate::User;
 
 /// Maximum number of pending activities listed on a run's page.
 const LISTED_MAX: usize = 20;

@@ -1,22 +1,22 @@
 //! Handles the forms that change a run: signal, update, reset, pause, resume, cancel, terminate and delete.
 
+use axum::Extension;
 use axum::extract::Path;
 use axum::response::Response;
-use axum::Extension;
 use maud::html;
 use proto::temporal::api::enums::v1::{UpdateWorkflowExecutionLifecycleStage as Stage, WorkflowExecutionStatus};
-use proto::temporal::api::update::v1::{outcome, Input, Meta, Request, WaitPolicy};
+use proto::temporal::api::update::v1::{Input, Meta, Request, WaitPolicy, outcome};
 use proto::temporal::api::workflowservice::v1 as service;
 use tonic::{Code, Status};
 
-use super::{reset, waiting, Run};
+use super::{Run, reset, waiting};
+use crate::User;
 use crate::api::Api;
 use crate::input::Fields;
 use crate::notice::{done, done_with};
-use crate::pages::error::{explained, refused, ErrorPage};
+use crate::pages::error::{ErrorPage, explained, refused};
 use crate::pages::parts::workflows_link;
 use crate::pages::payloads::{cause, payloads};
-use crate::User;
 
 pub(crate) async fn change(
     Extension(api): User,

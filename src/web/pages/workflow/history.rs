@@ -1,25 +1,25 @@
 //! `…/history`: all events of a run. The browser loads them in chunks as the user scrolls, and unloads distant chunks.
 
+use axum::Extension;
 use axum::body::{Body, Bytes};
 use axum::extract::{Path, Query};
 use axum::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
-use axum::Extension;
 use everstep_base::proto_json;
-use futures::{stream, StreamExt, TryStreamExt};
-use maud::{html, Markup};
+use futures::{StreamExt, TryStreamExt, stream};
+use maud::{Markup, html};
 use prost_types::Timestamp;
 use proto::temporal::api::history::v1::HistoryEvent;
 use serde::Deserialize;
 
 use super::history_filter::{self, KINDS};
 use super::state::link_to_state;
-use super::{reset, Run, View};
+use super::{Run, View, reset};
 use crate::link::Link;
 use crate::page::Page;
 use crate::pages::error::ErrorPage;
 use crate::pages::parts::time;
-use crate::{format, history_text, User};
+use crate::{User, format, history_text};
 
 /// Payloads and strings in the event list are truncated to this size. An event's own page shows them in full.
 const LISTED_BYTES_MAX: usize = 1500;

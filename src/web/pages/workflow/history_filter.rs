@@ -1,9 +1,9 @@
 //! Filters a history by event category and by text.
 
-use proto::temporal::api::history::v1::history_event::Attributes;
-use proto::temporal::api::history::v1::HistoryEvent;
-use proto::temporal::api::update::v1::outcome;
 use proto::Message;
+use proto::temporal::api::history::v1::HistoryEvent;
+use proto::temporal::api::history::v1::history_event::Attributes;
+use proto::temporal::api::update::v1::outcome;
 use tonic::Status;
 
 use super::Run;

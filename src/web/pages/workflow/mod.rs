@@ -17,10 +17,10 @@ mod waiting;
 
 use std::ops::RangeInclusive;
 
+use axum::Extension;
 use axum::extract::Path;
 use axum::response::{IntoResponse, Redirect, Response};
-use axum::Extension;
-use maud::{html, Markup};
+use maud::{Markup, html};
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::enums::v1::WorkflowExecutionStatus;
 use proto::temporal::api::history::v1::HistoryEvent;
@@ -44,10 +44,10 @@ use super::chain::{self, Latest};
 use super::error::ErrorPage;
 use super::parts::{copyable, heading, status_label, workflow_link};
 use super::payloads;
+use crate::User;
 use crate::api::Api;
 use crate::link::Link;
 use crate::page::{Page, Tab};
-use crate::User;
 
 /// The namespace, workflow id and run id from a page's URL.
 #[derive(Debug, Clone, Deserialize)]

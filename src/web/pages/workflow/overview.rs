@@ -1,21 +1,21 @@
 //! A run's overview page: what it is waiting for, its timeline, input and result, details and related workflows.
 
-use axum::extract::Path;
 use axum::Extension;
-use maud::{html, Markup};
-use proto::temporal::api::common::v1::link::Variant;
+use axum::extract::Path;
+use maud::{Markup, html};
 use proto::temporal::api::common::v1::WorkflowExecution;
+use proto::temporal::api::common::v1::link::Variant;
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::{HistoryEvent, WorkflowExecutionStartedEventAttributes};
 use statemachine::quarantine::SubjectKind;
 
 use super::steps::{is_of_message, is_routine};
-use super::{activities, history, relations, timeline, waiting, Described, Run, View};
+use super::{Described, Run, View, activities, history, relations, timeline, waiting};
 use crate::page::{Page, Tab};
 use crate::pages::error::ErrorPage;
 use crate::pages::parts::{copyable, detail, taken, task_queue_link, time, workflow_link};
 use crate::pages::{payloads, quarantine};
-use crate::{format, User};
+use crate::{User, format};
 
 /// The overview's timeline is drawn from the last `LATEST` events, and the last `LATEST_LISTED` events are listed.
 const LATEST: i64 = 400;

@@ -1,15 +1,15 @@
 //! `…/queries`: sends queries to a workflow's worker, including the built-in call stack query. `…/metadata` fetches the
 //! workflow's handler names and current details.
 
-use axum::extract::Path;
 use axum::Extension;
-use maud::{html, Markup};
+use axum::extract::Path;
+use maud::{Markup, html};
 use proto::temporal::api::common::v1::Payloads;
 use proto::temporal::api::query::v1::WorkflowQuery;
 use proto::temporal::api::workflowservice::v1::QueryWorkflowRequest;
 use tonic::{Code, Status};
 
-use super::{waiting, Described, Run, View};
+use super::{Described, Run, View, waiting};
 use crate::api::Api;
 use crate::input::Fields;
 use crate::page::Page;
@@ -17,7 +17,7 @@ use crate::pages::error::ErrorPage;
 use crate::pages::forms::{arguments_area, submit, text_field};
 use crate::pages::parts::status_name;
 use crate::pages::payloads::{payloads, text};
-use crate::{decode, markdown, User};
+use crate::{User, decode, markdown};
 
 /// The SDKs' built-in queries. `STACK` returns the call stack, and `METADATA` the workflow's handlers and current
 /// details.

@@ -1,6 +1,6 @@
 //! Lists the workflows related to a run: its children, and other runs with the same workflow id.
 
-use maud::{html, Markup};
+use maud::{Markup, html};
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use proto::temporal::api::workflowservice::v1::ListWorkflowExecutionsRequest;
 

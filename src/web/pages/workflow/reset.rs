@@ -1,18 +1,19 @@
 //! `…/reset`: resets a run to before one of its steps, after showing the user which steps will run again.
 
+use axum::Extension;
 use axum::extract::{Path, Query};
 use axum::response::Response;
-use axum::Extension;
 use everstep_reads::describe::LatestRun;
-use maud::{html, Markup};
+use maud::{Markup, html};
 use proto::temporal::api::enums::v1::{EventType, ResetReapplyExcludeType as Exclude};
 use proto::temporal::api::history::v1::HistoryEvent;
 use proto::temporal::api::workflowservice::v1::ResetWorkflowExecutionRequest;
 use serde::Deserialize;
 use tonic::Status;
 
-use super::steps::{steps, Kind, Outcome, Step};
 use super::Run;
+use super::steps::{Kind, Outcome, Step, steps};
+use crate::User;
 use crate::api::Api;
 use crate::input::Fields;
 use crate::link::Link;
@@ -21,7 +22,6 @@ use crate::page::{Page, Tab};
 use crate::pages::error::ErrorPage;
 use crate::pages::forms::{check_box, confirmation, hidden, question, reason_field, submit_drastic};
 use crate::pages::parts::{label, short_list};
-use crate::User;
 
 /// Number of events that are read at a time.
 const WINDOW: i64 = 1000;

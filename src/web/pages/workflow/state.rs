@@ -1,18 +1,18 @@
 //! `…/state`: shows which activities, timers, children and updates were open at a given point in a run's history.
 
-use axum::extract::{Path, Query};
 use axum::Extension;
-use maud::{html, Markup};
+use axum::extract::{Path, Query};
+use maud::{Markup, html};
 use serde::Deserialize;
 
-use super::steps::{is_routine, steps, Outcome, Step};
-use super::{history, Run, View};
+use super::steps::{Outcome, Step, is_routine, steps};
+use super::{Run, View, history};
+use crate::User;
 use crate::link::Link;
 use crate::page::Page;
 use crate::pages::error::ErrorPage;
 use crate::pages::parts::{time, time_after};
 use crate::pages::payloads::cause;
-use crate::User;
 
 #[derive(Deserialize)]
 pub(crate) struct At {

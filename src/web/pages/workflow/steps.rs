@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use prost_types::Timestamp;
+use proto::Message;
 use proto::temporal::api::common::v1::link::Variant;
 use proto::temporal::api::common::v1::{Payload, WorkflowExecution};
 use proto::temporal::api::enums::v1::{EventType, WorkflowTaskFailedCause};
@@ -15,7 +16,6 @@ use proto::temporal::api::history::v1::{
 use proto::temporal::api::sdk::v1::event_group_marker;
 use proto::temporal::api::update::v1::outcome;
 use proto::temporal::api::workflowservice::v1::SignalWithStartWorkflowExecutionRequest;
-use proto::Message;
 use serde_json::Value;
 
 use crate::decode;
@@ -217,7 +217,7 @@ fn beginning(attributes: &Attributes) -> Option<(Kind, String, i32)> {
             (Kind::CancelOf, id(&event.workflow_execution))
         }
         A::MarkerRecordedEventAttributes(event) if LOCAL_ACTIVITY.contains(&&*event.marker_name) => {
-            return Some(local_activity(event))
+            return Some(local_activity(event));
         }
         A::MarkerRecordedEventAttributes(event) => (Kind::Marker, marker_name(event)),
         A::WorkflowTaskFailedEventAttributes(event) if event.cause() == WorkflowTaskFailedCause::ResetWorkflow => {

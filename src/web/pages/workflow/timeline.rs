@@ -1,24 +1,24 @@
 //! A run's timeline: when each step waited, ran and ended. The overview page shows the latest steps, and `…/timeline`
 //! shows all of them.
 
-use axum::extract::{Path, Query};
 use axum::Extension;
+use axum::extract::{Path, Query};
 use everstep_base::clock::now;
-use maud::{html, Markup};
+use maud::{Markup, html};
 use prost_types::Timestamp;
-use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::HistoryEvent;
+use proto::temporal::api::history::v1::history_event::Attributes;
 use serde::Deserialize;
-use statemachine::time::{duration, nanos_of_timestamp, timestamp, DAY, HOUR, MILLISECOND, MINUTE, SECOND};
+use statemachine::time::{DAY, HOUR, MILLISECOND, MINUTE, SECOND, duration, nanos_of_timestamp, timestamp};
 
-use super::steps::{folded, steps, Kind, Outcome, Step};
-use super::{history, reset, Described, Run, View};
+use super::steps::{Kind, Outcome, Step, folded, steps};
+use super::{Described, Run, View, history, reset};
 use crate::api::Api;
 use crate::page::Page;
 use crate::pages::error::ErrorPage;
 use crate::pages::parts::{taken, time, workflow_link};
 use crate::pages::payloads;
-use crate::{format, User};
+use crate::{User, format};
 
 /// Number of events per page of the full timeline.
 const WINDOW: i64 = 2000;

@@ -2,7 +2,7 @@
 
 use everstep_base::clock::now;
 use everstep_reads::pending::Pending;
-use maud::{html, Markup};
+use maud::{Markup, html};
 use prost_types::Timestamp;
 use proto::temporal::api::enums::v1::{
     PendingActivityState, PendingWorkflowTaskState, TaskQueueType, WorkflowExecutionStatus as Status,
@@ -10,18 +10,18 @@ use proto::temporal::api::enums::v1::{
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::{HistoryEvent, WorkflowExecutionStartedEventAttributes};
 use proto::temporal::api::workflow::v1::{PendingActivityInfo, PendingNexusOperationInfo, PendingWorkflowTaskInfo};
-use statemachine::concurrency::{HeldPlace, ACTIVITIES};
-use statemachine::deployment::{version, Version};
+use statemachine::concurrency::{ACTIVITIES, HeldPlace};
+use statemachine::deployment::{Version, version};
 use statemachine::time::{nanos_of_timestamp, timestamp};
 
-use super::steps::{steps, Kind, Outcome};
-use super::{activities, Described, Run};
+use super::steps::{Kind, Outcome, steps};
+use super::{Described, Run, activities};
 use crate::api::Api;
 use crate::format::counted;
 use crate::pages::concurrency::full_limit;
 use crate::pages::parts::{status_name, task_queue_link, time_after, workflow_link};
 use crate::pages::payloads::cause;
-use crate::pages::task_queues::{workers, QueueOfVersion, Workers};
+use crate::pages::task_queues::{QueueOfVersion, Workers, workers};
 
 /// Number of pending activities, children or timers that are described individually. Beyond that, only their total is
 /// shown.

@@ -1,19 +1,19 @@
 //! `/namespaces/{namespace}/archival`: the list of archived workflows. The address is that of Temporal's UI.
 
-use axum::extract::{Path, Query};
 use axum::Extension;
-use maud::{html, Markup};
+use axum::extract::{Path, Query};
+use maud::{Markup, html};
 use proto::temporal::api::workflowservice::v1::{DescribeNamespaceRequest, ListArchivedWorkflowExecutionsRequest};
 use tonic::Code;
 
 use super::columns;
 use super::search::Search;
+use crate::User;
 use crate::api::Api;
 use crate::link::Link;
 use crate::page::{Page, Tab};
 use crate::pages::error::ErrorPage;
-use crate::pages::parts::{older, page_token, PAGE_SIZE};
-use crate::User;
+use crate::pages::parts::{PAGE_SIZE, older, page_token};
 
 const COLUMNS: [&str; 6] = ["status", "id", "type", "queue", "close", "duration"];
 

@@ -1,28 +1,28 @@
 //! Starts a batch operation on many workflows: the selected rows, all matches of a search, or a "Needs attention"
 //! group.
 
+use axum::Extension;
 use axum::extract::Path;
 use axum::response::{IntoResponse, Response};
-use axum::Extension;
 use proto::everstep::batch::v1::Confirmation;
 use proto::temporal::api::batch::v1::batch_operation_reset_activities::Activity;
 use proto::temporal::api::batch::v1::{
     BatchOperationCancellation, BatchOperationDeletion, BatchOperationReset, BatchOperationResetActivities,
     BatchOperationSignal, BatchOperationTermination,
 };
-use proto::temporal::api::common::v1::{reset_options, ResetOptions, WorkflowExecution};
+use proto::temporal::api::common::v1::{ResetOptions, WorkflowExecution, reset_options};
 use proto::temporal::api::workflowservice::v1::start_batch_operation_request::Operation;
 use proto::temporal::api::workflowservice::v1::{DescribeBatchOperationRequest, StartBatchOperationRequest};
 use statemachine::time::nanos_of_timestamp;
 use tonic::{Code, Status};
 
 use super::confirm;
+use crate::User;
 use crate::api::Api;
 use crate::input::Fields;
 use crate::notice::done;
 use crate::page::Tab;
 use crate::pages::error::ErrorPage;
-use crate::User;
 
 const SENT_BEFORE: &str = "The batch operation has started already, with what this form said when it was first sent.";
 

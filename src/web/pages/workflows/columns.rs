@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-use maud::{html, Markup};
+use maud::{Markup, html};
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use serde_json::Value;
 
@@ -27,11 +27,7 @@ const USUAL: [&str; 6] = ["status", "id", "type", "queue", "start", "duration"];
 /// Parses the comma-separated `columns` parameter. Returns the default columns if it is empty.
 pub(super) fn chosen(columns: &str) -> Vec<&str> {
     let named: Vec<_> = columns.split(',').filter(|key| !key.is_empty()).collect();
-    if named.is_empty() {
-        USUAL.to_vec()
-    } else {
-        named
-    }
+    if named.is_empty() { USUAL.to_vec() } else { named }
 }
 
 /// Returns a column's heading. Any key that is not a built-in column is a search attribute, and is its own heading.
@@ -87,11 +83,7 @@ pub(super) fn sort(workflows: &mut [WorkflowExecutionInfo], by: &str) {
     let (key, is_descending) = by.strip_prefix('-').map_or((by, false), |key| (key, true));
     workflows.sort_by(|a, b| {
         let order = compare(key, a, b);
-        if is_descending {
-            order.reverse()
-        } else {
-            order
-        }
+        if is_descending { order.reverse() } else { order }
     });
 }
 

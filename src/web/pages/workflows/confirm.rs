@@ -6,13 +6,13 @@ use chrono::{DateTime, SecondsFormat};
 use everstep_base::clock::now;
 use everstep_reads::attention::Reason;
 use everstep_reads::query::only_running;
-use futures::{stream, StreamExt, TryStreamExt};
-use maud::{html, Markup};
+use futures::{StreamExt, TryStreamExt, stream};
+use maud::{Markup, html};
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::workflowservice::v1::{CountWorkflowExecutionsRequest, ListWorkflowExecutionsRequest};
 use tonic::Status;
 
-use super::change_many::{executions, row, Change};
+use super::change_many::{Change, executions, row};
 use super::search::Search;
 use crate::api::Api;
 use crate::format::counted;
@@ -110,19 +110,11 @@ pub(super) fn started_until(query: &str, time: &str) -> String {
 
 /// Replaces an empty search for open workflows, because a batch operation needs a query.
 pub(super) fn or_every_open(query: &str) -> &str {
-    if query.is_empty() {
-        "CloseTime IS NULL"
-    } else {
-        query
-    }
+    if query.is_empty() { "CloseTime IS NULL" } else { query }
 }
 
 fn targeted(change: Change, query: &str) -> String {
-    if change.needs_open() {
-        only_running(query)
-    } else {
-        query.into()
-    }
+    if change.needs_open() { only_running(query) } else { query.into() }
 }
 
 /// Counts the runs that a batch operation with this query would change.

@@ -11,27 +11,27 @@ mod views;
 
 use std::collections::HashMap;
 
-use axum::extract::{Path, Query};
 use axum::Extension;
+use axum::extract::{Path, Query};
 use everstep_reads::attention::Attention;
-use maud::{html, Markup};
+use maud::{Markup, html};
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use proto::temporal::api::workflowservice::v1::{CountWorkflowExecutionsResponse, ListWorkflowExecutionsRequest};
 use tonic::{Code, Status};
 
 pub(crate) use self::archived::page as archived;
 pub(crate) use self::change_many::change;
-use self::search::{Search, PERIODS};
+use self::search::{PERIODS, Search};
 pub(crate) use self::start::{form as start_form, start};
 pub(crate) use self::views::save as save_view;
 use super::attention;
 use super::error::ErrorPage;
 use super::forms::encoded;
-use super::parts::{heading, older, page_token, workflows_link, PAGE_SIZE};
+use super::parts::{PAGE_SIZE, heading, older, page_token, workflows_link};
 use crate::api::Api;
 use crate::inspect::SHORT_WAIT;
 use crate::page::{Page, Tab};
-use crate::{decode, User};
+use crate::{User, decode};
 
 /// Workflow statuses, in the order of their filter buttons.
 const STATUSES: [&str; 8] =

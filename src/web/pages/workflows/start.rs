@@ -1,9 +1,9 @@
 //! `/namespaces/{namespace}/workflows/+start`: the form that starts a workflow. "Start again" prefills it with an
 //! earlier run's input and options.
 
+use axum::Extension;
 use axum::extract::{Path, Query};
 use axum::response::Response;
-use axum::Extension;
 use everstep_reads::search_attributes::is_reserved;
 use maud::html;
 use proto::temporal::api::common::v1::WorkflowExecution;
@@ -13,6 +13,7 @@ use proto::temporal::api::workflowservice::v1::StartWorkflowExecutionRequest;
 use serde::Deserialize;
 use tonic::Status;
 
+use crate::User;
 use crate::api::Api;
 use crate::input::{self, Fields};
 use crate::notice::done;
@@ -22,7 +23,6 @@ use crate::pages::error::ErrorPage;
 use crate::pages::forms::{arguments_area, check_box, hidden, request_id, submit, text_field};
 use crate::pages::parts::{workflow_link, workflows_link};
 use crate::pages::start_fields::StartFields;
-use crate::User;
 
 #[derive(Deserialize, Default)]
 #[serde(default)]

@@ -3,22 +3,22 @@
 
 use std::collections::BTreeMap;
 
+use axum::Extension;
 use axum::extract::Path;
 use axum::response::Response;
-use axum::Extension;
-use maud::{html, Markup};
+use maud::{Markup, html};
 use proto::temporal::api::namespace::v1::UpdateNamespaceInfo;
 use proto::temporal::api::workflowservice::v1::{DescribeNamespaceRequest, UpdateNamespaceRequest};
 use tonic::Status;
 
 use super::search::Search;
+use crate::User;
 use crate::api::Api;
 use crate::input::Fields;
 use crate::notice::done;
 use crate::pages::error::ErrorPage;
 use crate::pages::forms::{dialog, drastic, hidden, opener, submit, text_field};
 use crate::pages::parts::workflows_link;
-use crate::User;
 
 const PREFIX: &str = "view:";
 const NAME_MAX: usize = 60;

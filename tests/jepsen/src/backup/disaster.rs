@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use tokio::time::{sleep, Instant};
+use tokio::time::{Instant, sleep};
 
 use super::revive::{finish, single_node};
 use crate::checker::revived;
@@ -17,7 +17,7 @@ use crate::cluster::{Cluster, Plan};
 use crate::history::{History, Recorder};
 use crate::nemesis::{Fault, Kind};
 use crate::verdict::Checked;
-use crate::workload::{sdk, start_request, Tasks};
+use crate::workload::{Tasks, sdk, start_request};
 
 /// Errors of the primary's clocks, by node, in milliseconds. Nodes correct larger ones.
 const SKEWS: [i64; 3] = [0, 300, -300];

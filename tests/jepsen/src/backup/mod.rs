@@ -6,4 +6,4 @@ mod store;
 
 pub use disaster::Disaster;
 pub use revive::revive;
-pub use store::{settings, Store};
+pub use store::{Store, settings};

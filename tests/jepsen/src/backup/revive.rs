@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use anyhow::{anyhow, bail, Context as _};
+use anyhow::{Context as _, anyhow, bail};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use tokio::process::Command;
 
 use super::Store;
@@ -20,7 +20,7 @@ use crate::history::{History, Recorder};
 use crate::observe;
 use crate::shards::Shards;
 use crate::verdict::Checked;
-use crate::worker::{Workers, DONE};
+use crate::worker::{DONE, Workers};
 use crate::workload::{Context, Session, Tasks, Workload};
 
 /// Maximum points in time to try for one restore, since the faulty store may have damaged the objects they need.

@@ -37,7 +37,7 @@ pub fn check(history: &History) -> Checked {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{json, Value};
+    use serde_json::{Value, json};
 
     use super::*;
     use crate::checker::testing::{done, history, run};

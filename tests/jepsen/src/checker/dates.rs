@@ -78,7 +78,7 @@ fn window(run: &Run, event: &Event, sent: &Sent) -> Option<(Nanos, Nanos)> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{json, Value};
+    use serde_json::{Value, json};
 
     use super::*;
     use crate::checker::testing::{done, history, run};

@@ -71,7 +71,7 @@ fn signals(history: &History) -> Vec<(Nanos, &Op)> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{json, Value};
+    use serde_json::{Value, json};
 
     use super::*;
     use crate::checker::testing::{done, history};

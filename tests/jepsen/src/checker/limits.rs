@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use crate::history::{History, Nanos};
 use crate::verdict::Checked;
-use crate::workload::limits::{fairness_key, NAME, OF_ACTIVITIES, OF_WORKFLOWS};
+use crate::workload::limits::{NAME, OF_ACTIVITIES, OF_WORKFLOWS, fairness_key};
 
 pub fn check(history: &History) -> Checked {
     let mut checked = Checked::new(NAME);
@@ -46,7 +46,7 @@ fn within(checked: &mut Checked, mut all: Vec<(&str, Range<Nanos>)>, (total, per
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{json, Value};
+    use serde_json::{Value, json};
 
     use super::*;
     use crate::checker::testing::{done, history};

@@ -126,7 +126,7 @@ fn may_have_waited(event: &Event) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{json, Value};
+    use serde_json::{Value, json};
 
     use super::*;
     use crate::checker::testing::{done, history, run};

@@ -106,7 +106,7 @@ fn open_runs(history: &History, checked: &mut Checked) {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{json, Value};
+    use serde_json::{Value, json};
 
     use super::*;
     use crate::checker::testing::{done, history, run};

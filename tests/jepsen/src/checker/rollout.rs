@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::history::{Event, History, Op, Run};
 use crate::verdict::Checked;
 use crate::worker::DONE;
-use crate::workload::rollout::{is_pinned, step_of, SHARES};
+use crate::workload::rollout::{SHARES, is_pinned, step_of};
 
 const NAME: &str = "rollout";
 const LAST_STEP: usize = SHARES.len() - 1;
@@ -102,7 +102,7 @@ fn check_drainage(checked: &mut Checked, history: &History, pins: &BTreeMap<&str
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{json, Value};
+    use serde_json::{Value, json};
 
     use super::*;
     use crate::checker::testing::{done, history, run};

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use chrono::DateTime;
 
-use super::timers::{calm_between, LATE};
 use super::Outages;
+use super::timers::{LATE, calm_between};
 use crate::history::{History, Op, Run};
 use crate::verdict::Checked;
 
@@ -90,7 +90,7 @@ fn on_time(checked: &mut Checked, run: &Run, create: &Op, time: i64, outages: &O
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{json, Value};
+    use serde_json::{Value, json};
 
     use super::*;
     use crate::checker::testing::{done, history, run};

@@ -75,7 +75,7 @@ fn compare(checked: &mut Checked, run: &Run, sent: &BTreeMap<i64, Sent>) {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{json, Value};
+    use serde_json::{Value, json};
 
     use super::*;
     use crate::checker::testing::{done, history, op, run};

@@ -85,7 +85,7 @@ fn one_run(checked: &mut Checked, run: &Run, accepted: &BTreeMap<(&str, &str), V
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{json, Value};
+    use serde_json::{Value, json};
 
     use super::*;
     use crate::checker::testing::{done, history, run};

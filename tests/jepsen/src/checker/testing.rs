@@ -1,6 +1,6 @@
 //! Small histories for the checkers' tests.
 
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 use crate::history::{Event, History, Nanos, Op, Outcome, Run};
 

@@ -243,7 +243,7 @@ mod tests {
     /// Compares the search with brute force over all orders, on small histories.
     #[test]
     fn the_search_agrees_with_brute_force() {
-        use rand::{rngs::StdRng, RngExt, SeedableRng};
+        use rand::{RngExt, SeedableRng, rngs::StdRng};
         let (mut good, mut bad) = (0, 0);
         for seed in 0..600 {
             let mut random = StdRng::seed_from_u64(seed);
@@ -260,11 +260,7 @@ mod tests {
             let refs: Vec<&Op> = ops.iter().collect();
             let expected = any_order(&refs, &mut Vec::new(), 0);
             assert_eq!(check(&Register, &refs, STEPS_MAX) == Answer::Linearizable, expected, "{rows:?}");
-            if expected {
-                good += 1
-            } else {
-                bad += 1
-            }
+            if expected { good += 1 } else { bad += 1 }
         }
         assert!(good > 50 && bad > 50, "{good} good, {bad} bad");
     }

@@ -8,7 +8,7 @@ use anyhow::Context;
 use tokio::time::Instant;
 
 use super::process::Process;
-use super::{layout, logs, Cluster};
+use super::{Cluster, layout, logs};
 
 /// A node id that no member ever has.
 pub const STRANGER: u64 = 99;

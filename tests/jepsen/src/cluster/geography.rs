@@ -37,11 +37,7 @@ impl Geography {
             areas
         };
         let regions = by(|location| location.split('.').next().unwrap_or_default());
-        if regions.len() > 1 {
-            regions
-        } else {
-            by(|location| location)
-        }
+        if regions.len() > 1 { regions } else { by(|location| location) }
     }
 
     /// Returns the delays of the links between areas.

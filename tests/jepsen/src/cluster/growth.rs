@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::operator::until_done;
 use super::Cluster;
+use super::operator::until_done;
 
 const SHARDS: &str = "12";
 const TIME_WITH_RELEASE: Duration = Duration::from_secs(10);

@@ -14,10 +14,10 @@ use tokio::process::Command;
 
 use super::Plan;
 use crate::client::NAMESPACE;
+use crate::net::Net;
 use crate::net::links::Links;
 use crate::net::netns::Namespaces;
 use crate::net::proxy::Proxy;
-use crate::net::Net;
 use crate::workload::sdk::NAMESPACE as SDK;
 
 /// Ports for the nodes, below the system's ephemeral port range.

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use anyhow::{ensure, Context};
+use anyhow::{Context, ensure};
 use proto::everstep::admin::v1::admin_client::AdminClient;
 use proto::everstep::admin::v1::{
     ChangeResponse, ClusterStatusResponse, DrainNodeRequest, RemoveNodeRequest, ReplaceNodeRequest,
@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
-use super::{layout, Cluster, Stuck};
+use super::{Cluster, Stuck, layout};
 
 /// Timeout for a membership change, which has to transfer every shard's log or snapshot.
 const CHANGED: Duration = Duration::from_secs(90);

@@ -22,8 +22,8 @@ mod tls;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 pub use another::STRANGER;
@@ -36,10 +36,10 @@ use process::Process;
 use tokio::time::Instant;
 
 use crate::disk::Disk;
+use crate::net::Net;
 use crate::net::links::Links;
 use crate::net::netns::Namespaces;
 use crate::net::proxy::Proxy;
-use crate::net::Net;
 
 /// Settings of the cluster under test.
 #[derive(Debug, Clone)]

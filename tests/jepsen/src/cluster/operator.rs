@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{bail, ensure};
 use serde_json::Value;
 use tokio::process::Command;
-use tokio::time::{sleep, Instant};
+use tokio::time::{Instant, sleep};
 
 use super::{Cluster, Stuck};
 

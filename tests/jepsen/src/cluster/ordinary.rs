@@ -4,12 +4,12 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use proto::temporal::api::taskqueue::v1::TaskQueue;
-use proto::temporal::api::workflowservice::v1::workflow_service_client::WorkflowServiceClient;
 use proto::temporal::api::workflowservice::v1::PollWorkflowTaskQueueRequest;
+use proto::temporal::api::workflowservice::v1::workflow_service_client::WorkflowServiceClient;
 use tokio::time::Instant;
 use tonic::transport::Endpoint;
 
-use super::{layout, Cluster};
+use super::{Cluster, layout};
 use crate::client::NAMESPACE;
 use crate::net::minute::ImpatientProxy;
 

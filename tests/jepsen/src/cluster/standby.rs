@@ -4,10 +4,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::ensure;
-use tokio::time::{sleep, Instant};
+use tokio::time::{Instant, sleep};
 
-use super::operator::until_done;
 use super::Cluster;
+use super::operator::until_done;
 use crate::backup::Store;
 
 impl Cluster {

@@ -67,11 +67,7 @@ fn attributes(seen: &Seen) -> FileAttr {
 }
 
 fn kind(is_directory: bool) -> FileType {
-    if is_directory {
-        FileType::Directory
-    } else {
-        FileType::RegularFile
-    }
+    if is_directory { FileType::Directory } else { FileType::RegularFile }
 }
 
 fn entry(result: Result<Seen, Errno>, reply: ReplyEntry) {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::Context;
 
 use super::plan::Step;
-use super::{broken_disk, damage, people, Kind};
+use super::{Kind, broken_disk, damage, people};
 use crate::cluster::Cluster;
 use crate::history::Recorder;
 use crate::net::grudge;
@@ -259,9 +259,5 @@ fn clock_bump(kind: Kind, choice: u64) -> i64 {
         _ => 3_600_000,
     };
     let size = i64::try_from(size).unwrap_or(1000);
-    if (choice >> 40).is_multiple_of(2) {
-        size
-    } else {
-        -size
-    }
+    if (choice >> 40).is_multiple_of(2) { size } else { -size }
 }

@@ -9,7 +9,7 @@ pub mod plan;
 mod run;
 
 use clap::ValueEnum;
-pub use run::{run, Broken};
+pub use run::{Broken, run};
 use serde::{Deserialize, Serialize};
 
 use crate::history::Nanos;

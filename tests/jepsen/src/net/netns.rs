@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
-use anyhow::{bail, ensure, Context};
+use anyhow::{Context, bail, ensure};
 use parking_lot::Mutex;
 use tokio::process::Command;
 

@@ -2,8 +2,8 @@
 
 use prost::Message;
 use proto::temporal::api::enums::v1::EventType;
-use proto::temporal::api::history::v1::{history_event::Attributes as Of, HistoryEvent};
-use serde_json::{json, Value};
+use proto::temporal::api::history::v1::{HistoryEvent, history_event::Attributes as Of};
+use serde_json::{Value, json};
 
 use crate::client::value_in;
 use crate::history::Event;

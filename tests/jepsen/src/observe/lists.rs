@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use proto::everstep::admin::v1::admin_client::AdminClient;
 use proto::everstep::admin::v1::ShardDigestsRequest;
+use proto::everstep::admin::v1::admin_client::AdminClient;
 use proto::temporal::api::workflowservice::v1::{CountWorkflowExecutionsRequest, ListWorkflowExecutionsRequest};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::TIMEOUT;

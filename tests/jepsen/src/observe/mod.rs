@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
 use proto::temporal::api::enums::v1::{EventType, WorkflowExecutionStatus as Status};
-use proto::temporal::api::history::v1::{history_event::Attributes as Of, HistoryEvent};
+use proto::temporal::api::history::v1::{HistoryEvent, history_event::Attributes as Of};
 use proto::temporal::api::workflowservice::v1::{DescribeWorkflowExecutionRequest, GetWorkflowExecutionHistoryRequest};
 use tokio::time::Instant;
 

@@ -7,8 +7,7 @@ use super::{Leaders, Summary};
 use crate::history::Op;
 use crate::verdict::Verdict;
 
-const STYLE: &str =
-    "body{font:14px/1.45 system-ui,sans-serif;margin:24px auto;max-width:1280px;padding:0 16px;color:#222}\
+const STYLE: &str = "body{font:14px/1.45 system-ui,sans-serif;margin:24px auto;max-width:1280px;padding:0 16px;color:#222}\
 table{border-collapse:collapse;margin:8px 0}td,th{padding:2px 12px 2px 0;text-align:left;vertical-align:top}\
 td.n,th.n{text-align:right}h2{margin:24px 0 6px;font-size:17px}pre{background:#f4f4f2;padding:10px;overflow-x:auto}\
 svg text{font-size:11px;fill:#555}.ok{fill:#8db8a0}.failed{fill:#b9b9c9}.unknown{fill:#d26a5c}.fault{fill:#444}\

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::stats::{is_write, takes_leaders};
 use super::Struck;
+use super::stats::{is_write, takes_leaders};
 use crate::history::{Nanos, Op, Outcome};
 use crate::shards::Shards;
 
@@ -61,7 +61,7 @@ fn p99(mut list: Vec<f64>) -> Option<f64> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{json, Value};
+    use serde_json::{Value, json};
 
     use super::*;
     use crate::checker::testing::done;

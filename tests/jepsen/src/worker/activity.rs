@@ -4,15 +4,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use proto::temporal::api::failure::v1::{failure::FailureInfo, ApplicationFailureInfo, Failure};
+use proto::temporal::api::failure::v1::{ApplicationFailureInfo, Failure, failure::FailureInfo};
 use proto::temporal::api::workflowservice::v1::{
     PollActivityTaskQueueRequest, PollActivityTaskQueueResponse, RespondActivityTaskCompletedRequest,
     RespondActivityTaskFailedRequest,
 };
 use rand::RngExt;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
-use super::{pause, ANSWER, POLL};
+use super::{ANSWER, POLL, pause};
 use crate::client::{self, Ask, Client, NAMESPACE};
 use crate::workload::Context;
 

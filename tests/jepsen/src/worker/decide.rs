@@ -2,18 +2,19 @@
 
 use prost::Message as _;
 use proto::temporal::api::command::v1::{
-    command::Attributes, Command, CompleteWorkflowExecutionCommandAttributes as Complete,
+    Command, CompleteWorkflowExecutionCommandAttributes as Complete,
     ContinueAsNewWorkflowExecutionCommandAttributes as Continue, ProtocolMessageCommandAttributes as ProtocolMessage,
     ScheduleActivityTaskCommandAttributes as Schedule, ScheduleNexusOperationCommandAttributes as ScheduleOperation,
     SignalExternalWorkflowExecutionCommandAttributes as SignalOther,
     StartChildWorkflowExecutionCommandAttributes as StartChild, StartTimerCommandAttributes as StartTimer,
+    command::Attributes,
 };
 use proto::temporal::api::common::v1::{ActivityType, RetryPolicy, WorkflowType};
 use proto::temporal::api::enums::v1::CommandType;
-use proto::temporal::api::history::v1::{history_event::Attributes as Of, HistoryEvent};
-use proto::temporal::api::protocol::v1::{message::SequencingId, Message};
-use proto::temporal::api::update::v1::{outcome, Acceptance, Meta, Outcome, Request, Response};
-use serde_json::{json, Value};
+use proto::temporal::api::history::v1::{HistoryEvent, history_event::Attributes as Of};
+use proto::temporal::api::protocol::v1::{Message, message::SequencingId};
+use proto::temporal::api::update::v1::{Acceptance, Meta, Outcome, Request, Response, outcome};
+use serde_json::{Value, json};
 use std::time::Duration;
 
 use crate::client::{self, value_in};

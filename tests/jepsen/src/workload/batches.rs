@@ -10,7 +10,7 @@ use proto::temporal::api::workflowservice::v1::start_batch_operation_request::Op
 use proto::temporal::api::workflowservice::v1::{
     DescribeBatchOperationRequest, DescribeBatchOperationResponse, StartBatchOperationRequest,
 };
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use uuid::Uuid;

@@ -15,15 +15,15 @@ use proto::temporal::api::enums::v1::{CommandType, EventType};
 use proto::temporal::api::history::v1::HistoryEvent;
 use proto::temporal::api::taskqueue::v1::TaskQueue;
 use proto::temporal::api::workflowservice::v1 as service;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
-use tonic::transport::Channel;
 use tonic::Status;
+use tonic::transport::Channel;
 
-use super::{start_request, Context, Session, Tasks};
+use super::{Context, Session, Tasks, start_request};
 use crate::client::{self, Client, NAMESPACE};
-use crate::worker::{pause, ANSWER, POLL};
+use crate::worker::{ANSWER, POLL, pause};
 
 /// Name of the workload, and of its task queue and workflow type.
 pub const NAME: &str = "limits";

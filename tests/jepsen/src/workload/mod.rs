@@ -19,14 +19,14 @@ mod steps;
 mod timers;
 mod updates;
 
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 pub use chains::CONTINUED;
 use clap::ValueEnum;
 use parking_lot::Mutex;
-pub use session::{start_request, Session, Tasks};
+pub use session::{Session, Tasks, start_request};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 

@@ -6,27 +6,27 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use proto::temporal::api::common::v1::{callback, Callback};
-use proto::temporal::api::failure::v1::{failure::FailureInfo, Failure, NexusHandlerFailureInfo};
+use proto::temporal::api::common::v1::{Callback, callback};
+use proto::temporal::api::failure::v1::{Failure, NexusHandlerFailureInfo, failure::FailureInfo};
 use proto::temporal::api::nexus::v1::endpoint_target::{Variant as Target, Worker};
 use proto::temporal::api::nexus::v1::start_operation_response::{Async, Sync, Variant as Started};
 use proto::temporal::api::nexus::v1::{
-    request, response, EndpointSpec, EndpointTarget, Response, StartOperationRequest, StartOperationResponse,
+    EndpointSpec, EndpointTarget, Response, StartOperationRequest, StartOperationResponse, request, response,
 };
-use proto::temporal::api::operatorservice::v1::operator_service_client::OperatorServiceClient;
 use proto::temporal::api::operatorservice::v1::CreateNexusEndpointRequest;
+use proto::temporal::api::operatorservice::v1::operator_service_client::OperatorServiceClient;
 use proto::temporal::api::workflowservice::v1::{
     PollNexusTaskQueueRequest, RespondNexusTaskCompletedRequest, RespondNexusTaskFailedRequest,
 };
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tonic::Code;
 use uuid::Uuid;
 
-use super::session::{start_request, Tasks};
+use super::session::{Tasks, start_request};
 use super::{Context, Session};
 use crate::client::{self, Client, NAMESPACE, QUEUE};
-use crate::worker::{pause, POLL};
+use crate::worker::{POLL, pause};
 
 /// Name of the workload and of its endpoint.
 pub const NAME: &str = "nexus";

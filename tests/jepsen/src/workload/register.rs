@@ -9,11 +9,11 @@ use proto::temporal::api::workflowservice::v1::{
     TerminateWorkflowExecutionRequest,
 };
 use rand::RngExt;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use uuid::Uuid;
 
-use super::session::{start_request, Tasks};
+use super::session::{Tasks, start_request};
 use super::{Context, Session};
 use crate::client::{self, NAMESPACE};
 use crate::history::Outcome;

@@ -7,16 +7,16 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use proto::temporal::api::common::v1::WorkflowType;
 use proto::temporal::api::enums::v1::ScheduleOverlapPolicy as Overlap;
 use proto::temporal::api::schedule::v1::{
-    schedule_action::Action, IntervalSpec, Schedule, ScheduleAction, SchedulePolicies, ScheduleSpec,
+    IntervalSpec, Schedule, ScheduleAction, SchedulePolicies, ScheduleSpec, schedule_action::Action,
 };
 use proto::temporal::api::workflow::v1::NewWorkflowExecutionInfo;
 use proto::temporal::api::workflowservice::v1::{
     CreateScheduleRequest, DeleteScheduleRequest, DescribeScheduleRequest, DescribeScheduleResponse,
 };
 use rand::RngExt;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, Instant};
+use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
 use super::{Context, Session};

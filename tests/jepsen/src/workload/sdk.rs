@@ -7,8 +7,8 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{ensure, Context as _};
-use serde_json::{json, Value};
+use anyhow::{Context as _, ensure};
+use serde_json::{Value, json};
 use tokio::process::{Child, Command};
 
 use super::Context;

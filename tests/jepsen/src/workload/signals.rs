@@ -12,7 +12,7 @@ use proto::temporal::api::workflowservice::v1::{
     GetWorkflowExecutionHistoryResponse,
 };
 use rand::RngExt;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
 use super::session::Tasks;

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proto::temporal::api::enums::v1::UpdateWorkflowExecutionLifecycleStage as Stage;
-use proto::temporal::api::update::v1::{outcome, Input, Meta, Request, WaitPolicy};
+use proto::temporal::api::update::v1::{Input, Meta, Request, WaitPolicy, outcome};
 use proto::temporal::api::workflowservice::v1::{UpdateWorkflowExecutionRequest, UpdateWorkflowExecutionResponse};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tonic::{Response, Status};
 

@@ -7,13 +7,13 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use everstep_backup::RestoreOptions;
+use proto::Message;
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::enums::v1::{ArchivalState, HistoryEventFilterType};
 use proto::temporal::api::namespace::v1::NamespaceConfig;
 use proto::temporal::api::workflowservice::v1 as service;
-use proto::Message;
 use statemachine::archive::archive_service_client::ArchiveServiceClient;
-use statemachine::archive::{day_of, EraseFromArchiveRequest, PruneArchiveRequest, VerifyArchiveRequest};
+use statemachine::archive::{EraseFromArchiveRequest, PruneArchiveRequest, VerifyArchiveRequest, day_of};
 use statemachine::testing::harness::START;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
@@ -26,8 +26,8 @@ use crate::checks;
 use crate::faults::{self, Fault};
 use crate::load::{self, Load};
 use crate::operator::{bring_up, channel, eventually, seconds, within};
-use crate::site::{Site, API_PORT};
-use crate::workers::{client, CALL_SECONDS, NAMESPACE};
+use crate::site::{API_PORT, Site};
+use crate::workers::{CALL_SECONDS, NAMESPACE, client};
 use crate::world::{self, percent, pick, require};
 
 const RETENTION: Duration = Duration::from_secs(3);

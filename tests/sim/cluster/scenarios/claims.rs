@@ -12,7 +12,7 @@ use crate::faults::{self, BucketFault, Fault};
 use crate::machines;
 use crate::operator::{admin, bring_up, eventually, seconds, within};
 use crate::site::Site;
-use crate::world::{self, require, OUTSIDE};
+use crate::world::{self, OUTSIDE, require};
 
 /// Starts a primary, node 1, and its standby, node 101.
 async fn two_nodes(log_every: u64, has_lease: bool) -> (Site, Site) {

@@ -1,12 +1,12 @@
 //! The seal of an export holds at nodes that have missed it, and outlasts a disaster that follows at once.
 
 use everstep_backup::RestoreOptions;
-use proto::everstep::migration::v1::{op, Op, Seal};
+use proto::everstep::migration::v1::{Op, Seal, op};
 use proto::everstep::migration_service::v1::migration_service_client::MigrationServiceClient;
 use proto::everstep::migration_service::v1::{ChangeMigrationRequest, GetMigrationRequest};
 use proto::temporal::api::enums::v1::TaskQueueType;
-use proto::temporal::api::workflowservice::v1::update_task_queue_config_request::RateLimitUpdate;
 use proto::temporal::api::workflowservice::v1::UpdateTaskQueueConfigRequest;
+use proto::temporal::api::workflowservice::v1::update_task_queue_config_request::RateLimitUpdate;
 
 use super::failover;
 use super::mishaps::backup_catches_up;
@@ -14,8 +14,8 @@ use super::recoveries::recover_alone;
 use crate::faults::{self, BucketFault, Fault};
 use crate::load;
 use crate::operator::{bring_up, channel, eventually, seconds, within};
-use crate::site::{Site, API_PORT};
-use crate::workers::{client, NAMESPACE};
+use crate::site::{API_PORT, Site};
+use crate::workers::{NAMESPACE, client};
 use crate::world::require;
 
 async fn lacking() -> Result<Vec<String>, String> {

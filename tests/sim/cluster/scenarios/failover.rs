@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use everstep_backup::{claim_for_recovery, RestoreOptions, Storage};
+use everstep_backup::{RestoreOptions, Storage, claim_for_recovery};
 use everstep_base::config::Config;
 use everstep_base::tls::Connector;
 use everstep_cluster::lifecycle::Neighbours;
-use everstep_cluster::{failover, problems, Recovery};
+use everstep_cluster::{Recovery, failover, problems};
 use futures::future::join_all;
 use proto::everstep::admin::v1::{PromoteStandbyRequest, PromoteStandbyResponse, SealClusterRequest};
 use statemachine::testing::harness::START;
@@ -20,7 +20,7 @@ use crate::machines::Order;
 use crate::operator::{admin, bring_up, eventually, seconds, status, within};
 use crate::site::Site;
 use crate::workers::client;
-use crate::world::{self, percent, pick, require, OUTSIDE};
+use crate::world::{self, OUTSIDE, percent, pick, require};
 use crate::{bucket, checks, machines};
 
 /// By this much a shard's time can be ahead of the clients'.

@@ -94,9 +94,11 @@ pub async fn resynced_during_splits() {
     let site = Site::new(1..=4, None).with_one_shard();
     come_to_rest(&site).await;
     ask_for_shards(&site, 12).await;
-    let resyncs = site.nodes.iter().map(async |&node| loop {
-        let answer = within(30, admin(node).resync(ResyncRequest::default())).await;
-        require(answer.is_ok(), "progress", || format!("a resync has failed without a fault: {answer:?}"));
+    let resyncs = site.nodes.iter().map(async |&node| {
+        loop {
+            let answer = within(30, admin(node).resync(ResyncRequest::default())).await;
+            require(answer.is_ok(), "progress", || format!("a resync has failed without a fault: {answer:?}"));
+        }
     });
     tokio::select! {
         biased;

@@ -13,7 +13,7 @@ use super::mishaps::backup_catches_up;
 use super::{growth, recoveries};
 use crate::faults::{BucketFault, Fault};
 use crate::load::{self, Load};
-use crate::machines::{self, data_dir, exit_of, Order};
+use crate::machines::{self, Order, data_dir, exit_of};
 use crate::operator::{self, bring_up, seconds, serving};
 use crate::site::Site;
 use crate::workers::client;

@@ -4,24 +4,24 @@ use std::time::Duration;
 
 use everstep_storage::StoppedNode;
 use proto::everstep::admin::v1::TransferLeaderRequest;
-use proto::everstep::migration::v1::{op, BeginImport, FinishImport, Op};
-use proto::everstep::migration_service::v1::migration_service_client::MigrationServiceClient;
+use proto::everstep::migration::v1::{BeginImport, FinishImport, Op, op};
 use proto::everstep::migration_service::v1::ChangeMigrationRequest;
+use proto::everstep::migration_service::v1::migration_service_client::MigrationServiceClient;
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::namespace::v1::{NamespaceConfig, NamespaceInfo};
-use proto::temporal::api::operatorservice::v1::operator_service_client::OperatorServiceClient;
 use proto::temporal::api::operatorservice::v1::DeleteNamespaceRequest;
+use proto::temporal::api::operatorservice::v1::operator_service_client::OperatorServiceClient;
 use proto::temporal::api::workflowservice::v1 as service;
 use statemachine::system::namespace::is_deleted;
 use statemachine::tables::{self, List, VisibleKey};
-use statemachine::time::{duration, DAY, SECOND};
+use statemachine::time::{DAY, SECOND, duration};
 use tonic::Code;
 
 use super::recoveries::{recover_alone, recover_with_the_last_replica};
 use crate::faults::{self, Fault, LinkFault};
 use crate::operator::{admin, bring_up, channel, eventually, seconds, within};
-use crate::site::{Site, API_PORT};
-use crate::workers::{client, NAMESPACE};
+use crate::site::{API_PORT, Site};
+use crate::workers::{NAMESPACE, client};
 use crate::world::require;
 use crate::{load, machines};
 

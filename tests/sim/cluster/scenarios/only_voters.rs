@@ -10,7 +10,7 @@ use crate::faults::{self, Fault};
 use crate::load;
 use crate::machines::{self, Order};
 use crate::operator::{bring_up, eventually, seconds, serving, status, within};
-use crate::site::{Site, PEER_PORT};
+use crate::site::{PEER_PORT, Site};
 use crate::workers::client;
 use crate::world::{self, require};
 

@@ -24,7 +24,7 @@ use crate::faults::{self, DiskFault, Fault};
 use crate::load;
 use crate::operator::{seconds, within};
 use crate::site::Site;
-use crate::workers::{client, queue, start_child, work, Handed, NAMESPACE};
+use crate::workers::{Handed, NAMESPACE, client, queue, start_child, work};
 use crate::world::{pick, require};
 
 /// After a power cut, two voters of a data shard stay off. The other nodes start, and serve the shards that have a quorum. Paused

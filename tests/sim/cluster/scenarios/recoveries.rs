@@ -5,7 +5,7 @@ use std::path::Path;
 
 use everstep_cluster::{Recovery, RecoveryPlan};
 use everstep_storage::identity::Note;
-use everstep_storage::{LogStore, ReplicaDirectory, Resources, FIRST_ENTRY};
+use everstep_storage::{FIRST_ENTRY, LogStore, ReplicaDirectory, Resources};
 use proto::everstep::admin::v1::Survey;
 use proto::temporal::api::common::v1::{Payload, Payloads};
 use proto::temporal::api::workflowservice::v1::StartWorkflowExecutionRequest;
@@ -18,7 +18,7 @@ use crate::faults::{self, Fault};
 use crate::load::{self, Load};
 use crate::machines::{self, Order};
 use crate::operator::{bring_up, eventually, seconds, serving, within};
-use crate::site::{address, Site, PEER_PORT};
+use crate::site::{PEER_PORT, Site, address};
 use crate::workers::client;
 use crate::world::{self, pick, require};
 

@@ -6,13 +6,13 @@ use everstep_cluster::lifecycle::Neighbours;
 use proto::everstep::admin::v1::RemoveNodeRequest;
 
 use super::growth::come_to_rest;
-use super::member_files::{are_refused, power_off, put_back_directory, recover, start_order, CALLED, OLDER_IMAGE};
+use super::member_files::{CALLED, OLDER_IMAGE, are_refused, power_off, put_back_directory, recover, start_order};
 use super::recoveries::open_for_recovery;
 use crate::bucket;
 use crate::faults::{self, Fault};
-use crate::machines::{self, exit_of, take_image, Order};
+use crate::machines::{self, Order, exit_of, take_image};
 use crate::operator::{admin, bring_up, eventually, seconds, status, within};
-use crate::site::{Site, PEER_PORT};
+use crate::site::{PEER_PORT, Site};
 use crate::world::require;
 
 /// Recovers a node of a stopped cluster by itself.

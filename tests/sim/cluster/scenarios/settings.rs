@@ -10,7 +10,7 @@ use super::mishaps::episode;
 use crate::load::Load;
 use crate::operator::{admin, bring_up, eventually, seconds, within};
 use crate::site::Site;
-use crate::workers::{client, queue, NAMESPACE};
+use crate::workers::{NAMESPACE, client, queue};
 use crate::world::{self, percent, pick, require};
 use crate::{checks, faults};
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use sim::{require, Checked};
+use sim::{Checked, require};
 
 use crate::history::{History, Workflow};
 

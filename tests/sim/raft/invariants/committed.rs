@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use sim::digest::Digest;
-use sim::{require, Checked};
+use sim::{Checked, require};
 
 use crate::storage::{LogEntry, LogId};
 

@@ -1,7 +1,7 @@
 //! Signals and reads of a workflow are linearizable. A read returns every signal that was acknowledged or returned by another read before
 //! it started. A signal that was acknowledged before another was sent precedes it in the history.
 
-use sim::{require, Checked};
+use sim::{Checked, require};
 
 use crate::history::{History, Reading, Workflow};
 

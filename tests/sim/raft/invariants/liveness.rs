@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use sim::{require, Checked};
+use sim::{Checked, require};
 
 use crate::record::Record;
 

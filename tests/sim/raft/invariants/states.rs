@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use sim::{require, Checked};
+use sim::{Checked, require};
 
 /// Digest of all rows and the first node that had it, by shard and index.
 #[derive(Debug, Default)]

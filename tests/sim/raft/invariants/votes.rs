@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use sim::{require, Checked};
+use sim::{Checked, require};
 
 use crate::storage::Vote;
 

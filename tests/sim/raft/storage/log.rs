@@ -8,7 +8,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::disk::{self, Disk, LogRows, Write};
 use super::syncer::{self, Done, Job, Queue};
-use super::{fatal, DiskWaits, LogEntry, LogId, Resources, StoreError, Vote};
+use super::{DiskWaits, LogEntry, LogId, Resources, StoreError, Vote, fatal};
 use crate::record;
 
 /// Number of entries that can be read without the disk.

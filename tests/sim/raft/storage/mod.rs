@@ -20,8 +20,8 @@ mod syncer;
 
 pub use checkpoint::{Checkpoint, SnapshotReader, SnapshotReceiver};
 pub use everstep_storage::{
-    metric, DiskState, DiskWaits, LogEntry, LogId, Meta, ReplicaDirectory, StorageConfig, StoreError, Vote, Work,
-    FIRST_ENTRY,
+    DiskState, DiskWaits, FIRST_ENTRY, LogEntry, LogId, Meta, ReplicaDirectory, StorageConfig, StoreError, Vote, Work,
+    metric,
 };
 pub use log::{LogStore, ShardLog};
 pub use log_watermark::LogWatermark;

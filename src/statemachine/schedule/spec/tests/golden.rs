@@ -4,7 +4,7 @@
 use proto::temporal::api::schedule::v1::ScheduleSpec;
 
 use super::*;
-use crate::time::{timestamp, HOUR, MINUTE};
+use crate::time::{HOUR, MINUTE, timestamp};
 
 /// A specification, a range of times, and the times that match in it.
 type Case = (ScheduleSpec, &'static str, &'static str, &'static str);

@@ -9,8 +9,8 @@ use proto::temporal::api::schedule::v1::{CalendarSpec, IntervalSpec, Range, Sche
 
 use super::field::ranges_mut;
 use super::*;
-use crate::time::{duration, SECOND};
 use crate::Format;
+use crate::time::{SECOND, duration};
 
 fn cron(text: &str) -> ScheduleSpec {
     ScheduleSpec { cron_string: vec![text.into()], ..Default::default() }

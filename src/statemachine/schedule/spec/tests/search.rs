@@ -4,7 +4,7 @@ use chrono::{Datelike, LocalResult, Offset, TimeDelta, TimeZone, Timelike};
 use chrono_tz::Tz;
 
 use super::*;
-use crate::time::{timestamp, DAY, HOUR, MINUTE};
+use crate::time::{DAY, HOUR, MINUTE, timestamp};
 use crate::time_zones::examples::tzif;
 
 /// Numbers that look random (an xorshift generator).

@@ -13,12 +13,12 @@ use std::time::Duration;
 use futures::stream::{self, StreamExt};
 use proto::temporal::api::taskqueue::v1::TaskQueue;
 use proto::temporal::api::workflowservice::v1::{CountWorkflowExecutionsRequest, CountWorkflowExecutionsResponse};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use uuid::Uuid;
 
-use super::session::{start_request, Tasks};
+use super::session::{Tasks, start_request};
 use super::{Context, Session};
 use crate::client::{self, NAMESPACE};
 use crate::history::Outcome;

@@ -7,7 +7,7 @@ use proto::temporal::api::workflowservice::v1::{
     DescribeWorkerDeploymentVersionRequest, DescribeWorkerDeploymentVersionResponse,
     SetWorkerDeploymentCurrentVersionRequest, SetWorkerDeploymentRampingVersionRequest,
 };
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::{NAME, RETRY};

@@ -5,22 +5,22 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use proto::temporal::api::command::v1::{command::Attributes, Command, ScheduleActivityTaskCommandAttributes};
+use proto::temporal::api::command::v1::{Command, ScheduleActivityTaskCommandAttributes, command::Attributes};
 use proto::temporal::api::common::v1::{ActivityType, WorkflowExecution};
 use proto::temporal::api::deployment::v1::WorkerDeploymentOptions;
 use proto::temporal::api::enums::v1::{CommandType, EventType, VersioningBehavior, WorkerVersioningMode};
-use proto::temporal::api::history::v1::{history_event::Attributes as Of, HistoryEvent};
+use proto::temporal::api::history::v1::{HistoryEvent, history_event::Attributes as Of};
 use proto::temporal::api::workflowservice::v1::{
     PollActivityTaskQueueRequest, PollWorkflowTaskQueueRequest, RespondActivityTaskCompletedRequest,
     RespondWorkflowTaskCompletedRequest,
 };
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use super::{is_pinned, queue, NAME};
+use super::{NAME, is_pinned, queue};
 use crate::client::{self, Client, NAMESPACE};
 use crate::history::{Op, Outcome};
-use crate::worker::{another, pause, whole_history, ANSWER, DONE, POLL, TIMEOUT};
+use crate::worker::{ANSWER, DONE, POLL, TIMEOUT, another, pause, whole_history};
 use crate::workload::Context;
 
 const POLLERS: usize = 3;
