@@ -94,10 +94,10 @@ pub async fn list(
         false => tokens.open(TokenKind::ListPage, "", &request.next_page_token).map_err(bad_page_token)?,
     };
     let found = tables::endpoints_after(&rows, &String::from_utf8_lossy(&from.after), size)?;
-    if let Some(last) = found.last().map(name) {
-        if !tables::endpoints_after(&rows, last, 1)?.is_empty() {
-            page.next_page_token = tokens.seal(TokenKind::ListPage, "", &ListPage { after: last.to_owned().into() });
-        }
+    if let Some(last) = found.last().map(name)
+        && !tables::endpoints_after(&rows, last, 1)?.is_empty()
+    {
+        page.next_page_token = tokens.seal(TokenKind::ListPage, "", &ListPage { after: last.to_owned().into() });
     }
     page.endpoints.extend(found.into_iter().map(shown));
     Ok(page)

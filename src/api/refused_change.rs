@@ -34,9 +34,9 @@ pub(super) async fn record(log: &Arc<AuditLog>, caller: &Caller, request: Reques
     let is_compressed = head.headers.get("grpc-encoding").is_some_and(|encoding| encoding == "gzip");
     let encoding = is_compressed.then_some(CompressionEncoding::Gzip);
     let mut messages = Streaming::new_request(Undecoded, body, encoding, Some(bytes_max));
-    if let Ok(Ok(Some(message))) = tokio::time::timeout(READ_TIMEOUT, messages.message()).await {
-        if Shape::of_request(method_of(head.uri.path())).is_none_or(|shape| shape.weigh(&message) <= WEIGHT_MAX) {
-            record.set_subject(head.uri.path(), &message);
-        }
+    if let Ok(Ok(Some(message))) = tokio::time::timeout(READ_TIMEOUT, messages.message()).await
+        && Shape::of_request(method_of(head.uri.path())).is_none_or(|shape| shape.weigh(&message) <= WEIGHT_MAX)
+    {
+        record.set_subject(head.uri.path(), &message);
     }
 }

@@ -31,10 +31,10 @@ pub fn real_size(payload: &Payload) -> Option<usize> {
 fn shorten_fields(message: &mut DynamicMessage, bytes_max: usize) {
     let size = message.get_field_by_name("data").and_then(|data| data.as_bytes().map(Bytes::len));
     message.fields_mut().for_each(|(_, value)| shorten(value, bytes_max));
-    if let Some(size) = size.filter(|size| *size > bytes_max) {
-        if let Some(Value::Map(metadata)) = message.get_field_by_name_mut("metadata") {
-            metadata.insert(MapKey::String(SIZE.into()), Value::Bytes(size.to_string().into()));
-        }
+    if let Some(size) = size.filter(|size| *size > bytes_max)
+        && let Some(Value::Map(metadata)) = message.get_field_by_name_mut("metadata")
+    {
+        metadata.insert(MapKey::String(SIZE.into()), Value::Bytes(size.to_string().into()));
     }
 }
 

@@ -205,8 +205,11 @@ impl Poller {
 
     async fn poll_activity_task(&self) {
         let request = PollActivityTaskQueueRequest {
-            task_queue_metadata: Some(TaskQueueMetadata { max_tasks_per_second: Some(ACTIVITIES_PER_SECOND) })
-                .filter(|_| self.bench.options.is_like_sdk()),
+            task_queue_metadata: self
+                .bench
+                .options
+                .is_like_sdk()
+                .then_some(TaskQueueMetadata { max_tasks_per_second: Some(ACTIVITIES_PER_SECOND) }),
             namespace: self.bench.options.namespace.clone(),
             task_queue: Some(task_queue(&self.queue)),
             identity: self.identity.clone(),

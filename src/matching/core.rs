@@ -565,12 +565,12 @@ impl Core {
     /// Removes a parked poller and tells the shell to end its poll with `delivery`.
     pub(super) fn serve(&mut self, now: i64, poller: PollerId, delivery: Delivery) {
         let served = self.remove_poller(now, poller).filter(|parked| parked.source == PollSource::Local);
-        if let (Some(parked), Delivery::Task(task)) = (served, &delivery) {
-            if let Some(queue) = self.queues.get_mut(&parked.queue) {
-                // The poll's wait counts only until the task became ready, not until it was delivered.
-                let waited = task.ready_time - self.skew - parked.since;
-                queue.expected_polls.count_served(now, &parked.poller, waited);
-            }
+        if let (Some(parked), Delivery::Task(task)) = (served, &delivery)
+            && let Some(queue) = self.queues.get_mut(&parked.queue)
+        {
+            // The poll's wait counts only until the task became ready, not until it was delivered.
+            let waited = task.ready_time - self.skew - parked.since;
+            queue.expected_polls.count_served(now, &parked.poller, waited);
         }
         self.outputs.push(Output::Serve { poller, delivery });
     }

@@ -39,10 +39,10 @@ impl RecentTasks {
     }
 
     fn drop_first(&mut self) {
-        if let Some((time, key)) = self.order.pop_front() {
-            if self.times.get(&key) == Some(&time) {
-                self.times.remove(&key);
-            }
+        if let Some((time, key)) = self.order.pop_front()
+            && self.times.get(&key) == Some(&time)
+        {
+            self.times.remove(&key);
         }
     }
 }

@@ -531,10 +531,10 @@ impl Drop for Ticket {
     fn drop(&mut self) {
         let id = self.id;
         let waited = self.matching.with_inner(|inner, now| {
-            if let Some(peer) = self.peer {
-                if inner.registered.get(&peer) == Some(&id) {
-                    inner.registered.remove(&peer);
-                }
+            if let Some(peer) = self.peer
+                && inner.registered.get(&peer) == Some(&id)
+            {
+                inner.registered.remove(&peer);
             }
             inner.core.leave(now, id);
             inner.waiting.remove(&id).is_some()

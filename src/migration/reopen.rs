@@ -88,13 +88,13 @@ pub async fn reopen_by_force(source: &Server) -> anyhow::Result<()> {
     let seen = successor(source).await?;
     let mut closed = while_successor(source, [None, seen]);
     let mut may_open_later = false;
-    if let Some(seen) = seen {
-        if !is_cut_for(source, seen).await? {
-            may_open_later = true;
-            // A later `finish` for the same copy shows only in its cut.
-            closed = closed
-                .only_while(Condition::new(source, move |source| async move { Ok(!is_cut_for(&source, seen).await?) }));
-        }
+    if let Some(seen) = seen
+        && !is_cut_for(source, seen).await?
+    {
+        may_open_later = true;
+        // A later `finish` for the same copy shows only in its cut.
+        closed = closed
+            .only_while(Condition::new(source, move |source| async move { Ok(!is_cut_for(&source, seen).await?) }));
     }
     let mut outage = None;
     if source.is_everstep() {

@@ -83,10 +83,10 @@ fn decode(entries: Vec<LogEntry>) -> io::Result<Vec<RaftEntry>> {
 }
 
 fn without_large_proposal(mut entry: RaftEntry) -> RaftEntry {
-    if let EntryPayload::Normal(command) = &mut entry.payload {
-        if command.proposal.len() > WAITING_BYTES_MAX {
-            command.proposal = Bytes::new();
-        }
+    if let EntryPayload::Normal(command) = &mut entry.payload
+        && command.proposal.len() > WAITING_BYTES_MAX
+    {
+        command.proposal = Bytes::new();
     }
     entry
 }

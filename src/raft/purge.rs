@@ -24,10 +24,10 @@ pub(super) async fn purge(group: &Group, disk: DiskState, hold: LogHoldOptions) 
     if let Some(held) = held_after(group, hold).await.filter(|_| disk == DiskState::Enough) {
         last = last.min(held);
     }
-    if last > purged {
-        if let Err(fatal) = group.raft.trigger().purge_log(last).await {
-            tracing::debug!(shard = group.shard, %fatal, "cannot purge the log: the group has stopped");
-        }
+    if last > purged
+        && let Err(fatal) = group.raft.trigger().purge_log(last).await
+    {
+        tracing::debug!(shard = group.shard, %fatal, "cannot purge the log: the group has stopped");
     }
 }
 

@@ -161,10 +161,10 @@ impl RemovableDirectory {
 
 impl Drop for RemovableDirectory {
     fn drop(&mut self) {
-        if self.retired.load(Ordering::Acquire) {
-            if let Err(error) = fs_err::remove_dir_all(&self.path) {
-                tracing::warn!(%error, "cannot remove an old directory; the next start will try again");
-            }
+        if self.retired.load(Ordering::Acquire)
+            && let Err(error) = fs_err::remove_dir_all(&self.path)
+        {
+            tracing::warn!(%error, "cannot remove an old directory; the next start will try again");
         }
     }
 }

@@ -155,7 +155,7 @@ fn decode_numbers<const N: usize>(what: &'static str, value: &[u8]) -> Result<[u
         return Err(StoreError::corrupt(what, format!("{} bytes", value.len())));
     }
     let mut numbers = [0; N];
-    for (slot, part) in numbers.iter_mut().zip(value[1..].chunks_exact(8)) {
+    for (slot, part) in numbers.iter_mut().zip(value[1..].as_chunks::<8>().0) {
         *slot = number(part).unwrap_or_default();
     }
     Ok(numbers)

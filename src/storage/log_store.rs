@@ -169,10 +169,10 @@ impl LogStore {
     pub fn close(&self) {
         self.queue.stop();
         let syncer = self.syncer.lock().take();
-        if let Some(syncer) = syncer {
-            if syncer.join().is_err() {
-                fatal::stop("the log thread", "it panicked");
-            }
+        if let Some(syncer) = syncer
+            && syncer.join().is_err()
+        {
+            fatal::stop("the log thread", "it panicked");
         }
         self.queue.discard();
     }

@@ -15,11 +15,11 @@ impl Default for Digest {
 impl Digest {
     pub fn add(&mut self, bytes: &[u8]) {
         self.word(bytes.len() as u64);
-        let mut chunks = bytes.chunks_exact(8);
-        for chunk in &mut chunks {
+        let (chunks, rest) = bytes.as_chunks::<8>();
+        for chunk in chunks {
             self.word(chunk.iter().fold(0, |word, byte| (word << 8) | u64::from(*byte)));
         }
-        self.word(chunks.remainder().iter().fold(1, |word, byte| (word << 8) | u64::from(*byte)));
+        self.word(rest.iter().fold(1, |word, byte| (word << 8) | u64::from(*byte)));
     }
 
     fn word(&mut self, word: u64) {

@@ -15,11 +15,11 @@ pub fn shrink(trial: &Trial, violation: &Violation) -> (Trial, Violation) {
     for check_every in [16, 1] {
         let trial = Trial { check_every, ..best.0.clone() };
         let verdict = trial.run();
-        if let Err(found) = verdict.result {
-            if found.invariant == violation.invariant {
-                let steps = trial.steps[..verdict.steps].to_vec();
-                best = (Trial { steps, ..trial }, found);
-            }
+        if let Err(found) = verdict.result
+            && found.invariant == violation.invariant
+        {
+            let steps = trial.steps[..verdict.steps].to_vec();
+            best = (Trial { steps, ..trial }, found);
         }
     }
     let mut chunk = best.0.steps.len() / 2;

@@ -312,7 +312,10 @@ impl<'k> ShardView<'k> {
             t if t == Table::Cleanup as u8 => rows.cleanup = Some(decode(value)?),
             t if t == Table::SignalId as u8 => rows.signal_ids += 1,
             _ => {
-                return Err(Violation { invariant: "rows_decode", what: format!("a row of the unknown table {table}") });
+                return Err(Violation {
+                    invariant: "rows_decode",
+                    what: format!("a row of the unknown table {table}"),
+                });
             }
         }
         Ok(())

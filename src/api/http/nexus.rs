@@ -1,6 +1,8 @@
 //! The Nexus routes of the HTTP port: callers start and cancel operations on a worker's task queue, and handlers
 //! complete the operations of workflows.
 
+#![expect(clippy::result_large_err, reason = "a Failure is the error of Nexus, and is made at most once per request")]
+
 use std::time::Duration;
 
 use axum::Router;
@@ -224,10 +226,10 @@ async fn try_completion(guard: &mut Guard<'_>, namespace: &str, head: &Parts, bo
     frontend.quotas.admit(&own, Instant::now()).map_err(refused)?;
     let (body, _reservation) = receive(gateway, &own, body).await?;
     let outcome = server::completion(&head.headers, body).map_err(|why| bad_request(&why))?;
-    if let Some(outcome::Kind::Succeeded(success)) = &outcome.kind {
-        if success.result.as_ref().map_or(0, Message::encoded_len) > frontend.settings(&own).limits.blob_bytes {
-            return Err(bad_request("result exceeds size limit"));
-        }
+    if let Some(outcome::Kind::Succeeded(success)) = &outcome.kind
+        && success.result.as_ref().map_or(0, Message::encoded_len) > frontend.settings(&own).limits.blob_bytes
+    {
+        return Err(bad_request("result exceeds size limit"));
     }
     let op = Complete {
         operation: token.operation,

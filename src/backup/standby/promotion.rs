@@ -138,11 +138,12 @@ async fn claim_seal(server: &Arc<Server>, before: &Standby) -> anyhow::Result<Se
     );
     let deadline = Instant::now() + SEAL_TIMEOUT;
     loop {
-        if let Some(seal) = server.primary_seal().map(|number| Seal { number, stored }) {
-            if seal.holds(server) && backup.claims().take(seal.number, &own).await? {
-                note_claim(server).await;
-                return Ok(seal);
-            }
+        if let Some(seal) = server.primary_seal().map(|number| Seal { number, stored })
+            && seal.holds(server)
+            && backup.claims().take(seal.number, &own).await?
+        {
+            note_claim(server).await;
+            return Ok(seal);
         }
         ensure!(
             Instant::now() < deadline,

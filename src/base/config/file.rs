@@ -20,7 +20,7 @@ pub(super) fn read(path: &Path) -> anyhow::Result<Config> {
 /// Decodes UTF-8, or UTF-16 with a byte-order mark, as Windows writes it.
 pub fn decode(bytes: &[u8]) -> anyhow::Result<String> {
     let utf16 = |unit: fn([u8; 2]) -> u16| {
-        let units = bytes[2..].chunks_exact(2).map(|pair| unit([pair[0], pair[1]]));
+        let units = bytes[2..].as_chunks::<2>().0.iter().map(|pair| unit([pair[0], pair[1]]));
         char::decode_utf16(units)
             .collect::<Result<String, _>>()
             .context("invalid UTF-16: half of a character is missing")

@@ -151,11 +151,11 @@ pub fn ended(names: Labels, ending: Ending) {
         begin_endings(&names);
         UNSCRAPED.lock().iter_mut().for_each(|all| all.extend([(names.clone(), [0; FAILURES.len()])]));
     });
-    if let Some(at) = FAILURES.iter().position(|it| *it == ending) {
-        if let Some(held) = UNSCRAPED.lock().as_mut().and_then(|all| all.get_mut(&names)) {
-            held[at] += 1;
-            return;
-        }
+    if let Some(at) = FAILURES.iter().position(|it| *it == ending)
+        && let Some(held) = UNSCRAPED.lock().as_mut().and_then(|all| all.get_mut(&names))
+    {
+        held[at] += 1;
+        return;
     }
     count(if is_named { names } else { omitted(names.namespace) }, ending, 1);
 }

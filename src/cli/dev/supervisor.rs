@@ -140,10 +140,10 @@ impl NodeSupervisor {
     async fn wait_for_first(&self) -> anyhow::Result<()> {
         let layout = self.fleet.layout();
         let own = layout.configs.iter().find(|config| config.node_id == self.id);
-        if let Some((first, own)) = layout.configs.first().zip(own).filter(|_| self.follows_first) {
-            if !everstep_storage::identity::has_replicas(&own.data_dir)? {
-                ready::listening(first.listen.peer).await;
-            }
+        if let Some((first, own)) = layout.configs.first().zip(own).filter(|_| self.follows_first)
+            && !everstep_storage::identity::has_replicas(&own.data_dir)?
+        {
+            ready::listening(first.listen.peer).await;
         }
         Ok(())
     }

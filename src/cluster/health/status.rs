@@ -71,7 +71,10 @@ impl Server {
         };
         // A group that is being dropped must not look like one that has failed.
         let is_kept = |group: &Arc<Group>| self.groups.group(group.shard()).is_some_and(|now| Arc::ptr_eq(&now, group));
-        let if_kept = |group: Arc<Group>| Some(replica(&group, &self.undecided)).filter(|_| is_kept(&group));
+        let if_kept = |group: Arc<Group>| {
+            let replica = replica(&group, &self.undecided);
+            is_kept(&group).then_some(replica)
+        };
         admin::NodeStatus {
             peer_address: metadata.node.peer_address.clone(),
             api_address: metadata.node.api_address.clone(),

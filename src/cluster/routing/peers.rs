@@ -217,10 +217,10 @@ impl Peers {
 
     fn channel(&self, node: u64, traffic: Traffic, address: String) -> Result<Channel, Status> {
         let mut channels = self.channels.lock();
-        if let Some((connected_to, channel)) = channels.get(&(node, traffic)) {
-            if *connected_to == address {
-                return Ok(channel.clone());
-            }
+        if let Some((connected_to, channel)) = channels.get(&(node, traffic))
+            && *connected_to == address
+        {
+            return Ok(channel.clone());
         }
         let channel = transport::channel(&address, SETTINGS, self.opener(node));
         let channel = channel.map_err(|error| Status::unavailable(format!("node {node}: {error}")))?;

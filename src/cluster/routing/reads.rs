@@ -209,10 +209,10 @@ impl Router {
         deadline: Instant,
     ) -> Result<ReadView, RouteError> {
         let (shard, deadline) = (group.shard(), deadline.min(Instant::now() + WAIT_MAX));
-        if let Consistency::AfterClose { run, until } = consistency {
-            if let Ok(Some(rows)) = timeout_at(until, self.await_close(shard, run)).await {
-                return Ok(rows);
-            }
+        if let Consistency::AfterClose { run, until } = consistency
+            && let Ok(Some(rows)) = timeout_at(until, self.await_close(shard, run)).await
+        {
+            return Ok(rows);
         }
         let remote_read = self.remote_reads.lock().get(&shard).copied();
         match if remote_read.is_some() { Consistency::Linearizable } else { consistency } {
@@ -235,7 +235,7 @@ impl Router {
         let (group, called) = (self.directory.replica(shard)?, crate::now());
         let mut watch =
             self.directory.watchers.watch(&tables::id_text(&run.run), Some(group.add_reader(Some(run.slot))));
-        let close_time = |rows: &ReadView| Some(tables::run(rows, run).ok()??.close_time).filter(|_| owns(rows, None));
+        let close_time = |rows: &ReadView| owns(rows, None).then_some(tables::run(rows, run).ok()??.close_time);
         if group.is_undecided(run.slot) || !group.catch_up(Some(run.slot)).await {
             return None;
         }

@@ -36,10 +36,10 @@ impl Retries {
     /// Returns the node to try: the latest leader hint, or the leader known to the local replica. Waits until one
     /// exists.
     pub(crate) async fn leader(&mut self, leadership: &mut watch::Receiver<Leadership>) -> Option<u64> {
-        if let Some((leader, until)) = self.hint.take() {
-            if Instant::now() < until {
-                return Some(leader);
-            }
+        if let Some((leader, until)) = self.hint.take()
+            && Instant::now() < until
+        {
+            return Some(leader);
         }
         let known = timeout_at(self.deadline, leadership.wait_for(|now| now.leader.is_some())).await.ok()?;
         known.ok()?.leader

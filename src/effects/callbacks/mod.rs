@@ -1,6 +1,8 @@
 //! Delivers completion callbacks: by an HTTP request, or by an op if the caller is in this cluster. As in Nexus, errors
 //! that a retry cannot fix are final.
 
+#![expect(clippy::result_large_err, reason = "a Failure is the error of Nexus, and is made at most once per request")]
+
 pub mod completion;
 
 use std::sync::Arc;

@@ -226,7 +226,7 @@ impl Sender<{ Table::NexusReady as u8 }> for NexusSender {
         // A caller's own short timeout says nothing about the destination.
         let is_judged = called.is_ok() || time_limit == timeout;
         let is_up = called.as_ref().map_or_else(|error| !is_retryable(error), |reply| !is_overloaded(reply));
-        if Some(permit).filter(|_| is_judged).is_some_and(|permit| permit.report(is_up)) {
+        if is_judged.then_some(permit).is_some_and(|permit| permit.report(is_up)) {
             let (namespace, endpoint) = (&due.namespace, &due.row.endpoint);
             tracing::warn!(namespace, endpoint, "a Nexus endpoint is failing, so its circuit breaker has opened");
             metrics::counter!("everstep_nexus_breakers_opened_total").increment(1);

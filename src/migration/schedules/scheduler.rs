@@ -225,10 +225,10 @@ pub async fn last_outcome(source: &Server, id: &str) -> Result<Option<LastOutcom
         if let Some(StartScheduleArgs { state: Some(state), .. }) = decode(payloads.as_ref()) {
             last = Some(LastOutcome { result: state.last_completion_result, failure: state.continued_failure });
         }
-        if let Some((last, WatchWorkflowResponse { result, failure })) = last.as_mut().zip(decode(payloads.as_ref())) {
-            if result.is_some() || failure.is_some() {
-                *last = LastOutcome { result: result.or(last.result.take()), failure };
-            }
+        if let Some((last, WatchWorkflowResponse { result, failure })) = last.as_mut().zip(decode(payloads.as_ref()))
+            && (result.is_some() || failure.is_some())
+        {
+            *last = LastOutcome { result: result.or(last.result.take()), failure };
         }
     }
     Ok(last)

@@ -211,10 +211,10 @@ impl Trial {
                 "its payload of {needed} bytes exceeds Temporal's limit.blobSize.error, or its largest request"
             )));
         }
-        if let Some(target) = self.target.as_ref().filter(|_| described.is_open() && !history.is_empty()) {
-            if let Some(reason) = settings::refusal(run::rehearse(migration, target, run, history).await)? {
-                return Ok(Err(reason));
-            }
+        if let Some(target) = self.target.as_ref().filter(|_| described.is_open() && !history.is_empty())
+            && let Some(reason) = settings::refusal(run::rehearse(migration, target, run, history).await)?
+        {
+            return Ok(Err(reason));
         }
         Ok(Ok(exceeded))
     }

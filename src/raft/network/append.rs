@@ -67,10 +67,10 @@ impl Source {
         request: &AppendEntriesRequest<TypeConfig>,
         read: BeforeRead,
     ) -> Result<peer::AppendRequest, RPCError<TypeConfig>> {
-        if let (Some(first), Some(last)) = (request.entries.first(), request.entries.last()) {
-            if !self.recipients.admit(target, first.log_id.index..=last.log_id.index, read) {
-                return Err(RPCError::Network(NetworkError::from_string("an entry has been rewritten")));
-            }
+        if let (Some(first), Some(last)) = (request.entries.first(), request.entries.last())
+            && !self.recipients.admit(target, first.log_id.index..=last.log_id.index, read)
+        {
+            return Err(RPCError::Network(NetworkError::from_string("an entry has been rewritten")));
         }
         match request.entries.is_empty() {
             true => metrics::counter!("everstep_peer_requests_total", "kind" => "commit").increment(1),

@@ -21,16 +21,16 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: checked::StartTask<'_>) -> Decided<
     let mut run = Run::load_open(ctx, &wanted.namespace_id, &wanted.workflow_id, &wanted.run_id)?;
     let activity = tables::activity(ctx.txn, run.key, wanted.scheduled_event_id)?;
     let worker = worker_version(ctx, op);
-    if let Some(ready) = activity.as_ref().filter(|activity| activity.queued && activity.queued_for == worker) {
-        if transition::holds_activity(ctx, &mut run, worker.as_ref())? {
-            let mut held = ready.clone();
-            // The end of the transition makes the activity ready again.
-            task_queue::unqueue_activity(ctx, &run, &mut held);
-            tables::put_activity(ctx.txn, run.key, &held);
-            run.finish(ctx)?;
-            // The writes stay, and the answer is the one that a repeated op gets.
-            return Ok(Reject::not_found(texts::NOT_RUNNING).into());
-        }
+    if let Some(ready) = activity.as_ref().filter(|activity| activity.queued && activity.queued_for == worker)
+        && transition::holds_activity(ctx, &mut run, worker.as_ref())?
+    {
+        let mut held = ready.clone();
+        // The end of the transition makes the activity ready again.
+        task_queue::unqueue_activity(ctx, &run, &mut held);
+        tables::put_activity(ctx.txn, run.key, &held);
+        run.finish(ctx)?;
+        // The writes stay, and the answer is the one that a repeated op gets.
+        return Ok(Reject::not_found(texts::NOT_RUNNING).into());
     }
     let activity = hand_out(ctx, &mut run, activity, op)?;
     let scheduled = scheduled_event(ctx.txn, run.key, activity.scheduled_event_id)?;

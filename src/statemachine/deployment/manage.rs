@@ -222,10 +222,10 @@ fn queues_of(ctx: &Context<'_, '_>, op: &Op, register: &Register) -> Result<Vec<
 
 pub(super) fn register(ctx: &mut Context<'_, '_>, op: &Op, register: &Register) -> Decided<()> {
     let (build_id, queues) = (&register.build_id, queues_of(ctx, op, register)?);
-    if let [only] = queues.as_slice() {
-        if routing::QueueRouting::read(ctx.txn, only)?.has(&version::new(&op.name, build_id)) {
-            return Ok(());
-        }
+    if let [only] = queues.as_slice()
+        && routing::QueueRouting::read(ctx.txn, only)?.has(&version::new(&op.name, build_id))
+    {
+        return Ok(());
     }
     if register.is_refused && ctx.has(Rule::CompactRouting) {
         let mut deployment = Loaded::require(ctx, op)?;

@@ -36,7 +36,10 @@ pub fn apply(txn: &mut Txn<'_>, run: &mut Run, event: &HistoryEvent) -> Result<(
             run.row.pending_cancels -= 1;
         }
         _ => {
-            return Err(Fault::corrupt("event", format!("type {} is not about an external workflow", event.event_type)));
+            return Err(Fault::corrupt(
+                "event",
+                format!("type {} is not about an external workflow", event.event_type),
+            ));
         }
     }
     Ok(())

@@ -32,14 +32,14 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: checked::StartStandalone<'_>) -> De
     if tables::namespace_here(ctx.txn, &namespace.id)?.dropped {
         return Err(Reject::namespace_not_found(&namespace.name).into());
     }
-    if let Some((key, row)) = find(ctx.txn, &namespace.id, &request.activity_id, "")? {
-        if is_existing_wanted(&row, request)? {
-            let mut existing = Execution::stored(ctx, key, row)?;
-            existing.remember_start(&ctx.op_id, false);
-            super::callbacks::on_conflict(ctx, &mut existing, request)?;
-            existing.store(ctx.txn);
-            return Ok(started(&existing.row.run_id, false));
-        }
+    if let Some((key, row)) = find(ctx.txn, &namespace.id, &request.activity_id, "")?
+        && is_existing_wanted(&row, request)?
+    {
+        let mut existing = Execution::stored(ctx, key, row)?;
+        existing.remember_start(&ctx.op_id, false);
+        super::callbacks::on_conflict(ctx, &mut existing, request)?;
+        existing.store(ctx.txn);
+        return Ok(started(&existing.row.run_id, false));
     }
     start_new(ctx, namespace, request, latest)
 }

@@ -171,11 +171,11 @@ pub fn put_system_call(txn: &mut Txn<'_>, row: &state::SystemCall) -> Result<(),
         None => 0,
     };
     let by_number = |number: u64| key(Table::SystemCall).u8(1).u64(number).done();
-    if let Some(oldest) = number.checked_sub(CALLS_MAX) {
-        if let Some(op_id) = txn.get(&by_number(oldest))? {
-            txn.delete(key(Table::SystemCall).u8(0).raw(&op_id).done());
-            txn.delete(by_number(oldest));
-        }
+    if let Some(oldest) = number.checked_sub(CALLS_MAX)
+        && let Some(op_id) = txn.get(&by_number(oldest))?
+    {
+        txn.delete(key(Table::SystemCall).u8(0).raw(&op_id).done());
+        txn.delete(by_number(oldest));
     }
     txn.put(by_number(number), row.op_id.to_vec());
     txn.put(key(Table::SystemCall).u8(0).raw(&row.op_id).done(), row.encode_to_vec());

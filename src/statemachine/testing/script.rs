@@ -233,10 +233,10 @@ impl Script {
         let request = Some(self.start_request(words));
         let namespace = Some(self.harness.namespace.clone());
         let answer = self.propose(Kind::StartWorkflow(op::StartWorkflow { namespace, request }));
-        if let Some(answer::Kind::StartWorkflow(start)) = answer.kind {
-            if let Some(eager) = start.eager_task {
-                self.workflow_task = eager.task;
-            }
+        if let Some(answer::Kind::StartWorkflow(start)) = answer.kind
+            && let Some(eager) = start.eager_task
+        {
+            self.workflow_task = eager.task;
         }
     }
 

@@ -79,7 +79,7 @@ pub(super) fn message(key: &str, id: &str) -> Option<Message> {
         "respond" | "mute-respond" | "bad-respond" => {
             let outcome = Outcome { value: Some(outcome::Value::Success(Default::default())) };
             let meta = Meta { update_id: id.into(), identity: "A".into() };
-            let response = Response { meta: Some(meta).filter(|_| key != "bad-respond"), outcome: Some(outcome) };
+            let response = Response { meta: (key != "bad-respond").then_some(meta), outcome: Some(outcome) };
             (Response::full_name(), response.encode_to_vec())
         }
         "reject" => {

@@ -156,13 +156,13 @@ fn link(event: &mut HistoryEvent, started: &mut BTreeMap<i64, i64>) {
 pub fn take_timer_fired(ctx: &mut Context<'_, '_>, run: &mut Run, timer_id: &str) -> Decided<Option<i64>> {
     for (number, row) in tables::buffered(ctx.txn, run.key)? {
         let Some(event) = row.event else { continue };
-        if let Some(Attributes::TimerFiredEventAttributes(fired)) = &event.attributes {
-            if fired.timer_id == timer_id {
-                tables::delete_buffered(ctx.txn, run.key, number);
-                run.row.buffered_events -= 1;
-                run.row.buffered_bytes -= event.encoded_len() as i64;
-                return Ok(Some(fired.started_event_id));
-            }
+        if let Some(Attributes::TimerFiredEventAttributes(fired)) = &event.attributes
+            && fired.timer_id == timer_id
+        {
+            tables::delete_buffered(ctx.txn, run.key, number);
+            run.row.buffered_events -= 1;
+            run.row.buffered_bytes -= event.encoded_len() as i64;
+            return Ok(Some(fired.started_event_id));
         }
     }
     Ok(None)

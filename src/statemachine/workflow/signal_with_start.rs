@@ -23,10 +23,11 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: checked::SignalWithStart<'_>) -> De
     if let Some(run) = retried_calls::find_run(ctx, &namespace.id, &request.workflow_id)? {
         return Ok(answered(&run, run.was_created_by(&ctx.op_id)));
     }
-    if op.sent_since != 0 && ctx.has(Rule::SystemEndpoint) {
-        if let Some(run) = signaled_before(ctx, &namespace.id, request, op.sent_since)? {
-            return Ok(answered(&run, run.row.create_request_id == request.request_id));
-        }
+    if op.sent_since != 0
+        && ctx.has(Rule::SystemEndpoint)
+        && let Some(run) = signaled_before(ctx, &namespace.id, request, op.sent_since)?
+    {
+        return Ok(answered(&run, run.row.create_request_id == request.request_id));
     }
     let policies = Policies::of(request.workflow_id_reuse_policy(), conflict);
     let running = super::run::find(ctx.txn, &namespace.id, &request.workflow_id, "")?.filter(Run::is_open);

@@ -76,10 +76,10 @@ pub fn schedule_written(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<()>
 }
 
 fn schedule_attempt(ctx: &mut Context<'_, '_>, run: &mut Run, original: i64, kind: Type) -> Decided<()> {
-    if let Some(sticky) = &run.row.sticky {
-        if sticky.version != route::of_workflow(&*ctx, &run.row)? {
-            run.row.sticky = None;
-        }
+    if let Some(sticky) = &run.row.sticky
+        && sticky.version != route::of_workflow(&*ctx, &run.row)?
+    {
+        run.row.sticky = None;
     }
     let sticky_version = run.row.sticky.as_ref().and_then(|sticky| sticky.version.clone());
     let attempt = run.row.task_attempt.max(1);
@@ -410,7 +410,7 @@ pub fn time_out(ctx: &mut Context<'_, '_>, run: &mut Run, kind: TimeoutType) -> 
     run.add(ctx, Attributes::WorkflowTaskTimedOutEventAttributes(timed_out))?;
     let cause = kind.as_str_name().trim_start_matches("TIMEOUT_TYPE_");
     let problem = Problem { category: "WorkflowTaskTimedOut", cause };
-    problems::count(ctx, run, Some(problem).filter(|_| kind == TimeoutType::StartToClose));
+    problems::count(ctx, run, (kind == TimeoutType::StartToClose).then_some(problem));
     Ok(())
 }
 

@@ -100,10 +100,11 @@ pub(crate) async fn change(
     fields.update("retention", &mut config.workflow_execution_retention_ttl, |text| {
         input::duration("Retention", input::required(text, "Retention")?)
     })?;
-    if config.workflow_execution_retention_ttl.is_some() && !sent.is_set("confirmed") {
-        if let Some(question) = ask_if_shorter(&api, &namespace, &config, &body).await? {
-            return Ok(question.into_response());
-        }
+    if config.workflow_execution_retention_ttl.is_some()
+        && !sent.is_set("confirmed")
+        && let Some(question) = ask_if_shorter(&api, &namespace, &config, &body).await?
+    {
+        return Ok(question.into_response());
     }
     let request = UpdateNamespaceRequest {
         namespace: namespace.clone(),

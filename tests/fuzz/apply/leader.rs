@@ -94,7 +94,7 @@ pub fn advance_batch(world: &mut World, choices: &mut Choices<'_>) {
     let result = |target: &batch::Target| batch::Result { number: target.number, failure: failure.clone() };
     let target = |number| batch::Target { number, workflow_id: "a".into(), ..Default::default() };
     let advance = batch::Advance {
-        beginning: Some(batch::Beginning { total: 3, until: world.now }).filter(|_| job.turn == 0),
+        beginning: (job.turn == 0).then_some(batch::Beginning { total: 3, until: world.now }),
         results: stored.iter().take(choices.of(&[9, 1])).map(result).collect(),
         targets: (job.read + 1..).take(if job.has_all { 0 } else { choices.below(3) }).map(target).collect(),
         has_all: !choices.one_in(2),

@@ -97,7 +97,7 @@ pub fn import_run(world: &mut World, choices: &mut Choices<'_>) {
         }
     }
     let (workflow_id, run_id, history_length) = (run.workflow_id, run.run_id, events.len() as i64);
-    let state = Some(state).filter(|_| !choices.one_in(8));
+    let state = (!choices.one_in(8)).then_some(state);
     let put =
         PutRun { workflow_id, run_id, events, history_length, activities, signal_request_ids: vec!["a".into()], state };
     propose(world, Change::PutRun(put));

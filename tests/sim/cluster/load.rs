@@ -46,7 +46,7 @@ impl Load {
         load.use_nodes(nodes);
         let shared = load.clone();
         spawn_local(async move {
-            for number in 0.. {
+            for number in 0..u64::MAX {
                 sleep(world::up_to(shared.pause.get())).await;
                 while shared.pause.get() == 0 {
                     seconds(1).await;

@@ -64,10 +64,10 @@ pub fn start(world: &mut World, random: &mut Random) -> Checked {
     let request = start_request(&mut target.values(world, random), &target.id);
     let lost = random.percent(world.settings.lost_polls);
     let kind = Kind::StartWorkflow(op::StartWorkflow { namespace: target.metadata(), request: Some(request) });
-    if let Some(answer::Kind::StartWorkflow(started)) = target.call(world, random, kind)?.kind {
-        if let Some(task) = started.eager_task.and_then(|task| task.task).filter(|_| !lost) {
-            world.workers.hand_out(task);
-        }
+    if let Some(answer::Kind::StartWorkflow(started)) = target.call(world, random, kind)?.kind
+        && let Some(task) = started.eager_task.and_then(|task| task.task).filter(|_| !lost)
+    {
+        world.workers.hand_out(task);
     }
     Ok(())
 }

@@ -54,10 +54,10 @@ pub fn start(ctx: &mut Context<'_, '_>, op: &Start) -> Decided<answer::Kind> {
         if tables::namespace_here(ctx.txn, &namespace.id)?.dropped {
             return Err(Reject::namespace_not_found(&namespace.name).into());
         }
-        if let Some(latest) = Execution::find(ctx.txn, &namespace.id, &request.operation_id, "")? {
-            if is_existing_wanted(&latest, request)? {
-                return Ok((latest.row.run_id, false));
-            }
+        if let Some(latest) = Execution::find(ctx.txn, &namespace.id, &request.operation_id, "")?
+            && is_existing_wanted(&latest, request)?
+        {
+            return Ok((latest.row.run_id, false));
         }
         let run_id = ctx.new_id();
         let key = RunKey::new(&namespace.id, &request.operation_id, &run_id)

@@ -52,10 +52,11 @@ impl Calendar {
     pub fn first(&self, from: i64) -> Option<i64> {
         let earliest = self.time.first(0)?;
         let today = date(from)?;
-        if today.year() <= YEAR_MAX && self.has_date(today) {
-            if let Some(time) = self.time.first(from.rem_euclid(DAY)) {
-                return Some(from.div_euclid(DAY) * DAY + time);
-            }
+        if today.year() <= YEAR_MAX
+            && self.has_date(today)
+            && let Some(time) = self.time.first(from.rem_euclid(DAY))
+        {
+            return Some(from.div_euclid(DAY) * DAY + time);
         }
         let found = self.first_date(today.succ_opt()?)?;
         Some(found.and_time(NaiveTime::MIN).and_utc().timestamp() + earliest)

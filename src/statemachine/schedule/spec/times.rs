@@ -244,10 +244,11 @@ impl Times {
     }
 
     fn first_in(&self, searched: &Searched, from: i64) -> Option<i64> {
-        if let Some((began, found)) = searched.latest.get() {
-            if began <= from && found.is_none_or(|found| from <= found) {
-                return found;
-            }
+        if let Some((began, found)) = searched.latest.get()
+            && began <= from
+            && found.is_none_or(|found| from <= found)
+        {
+            return found;
         }
         self.count(CALENDAR_STEPS);
         let found = searched.calendar.first(from);

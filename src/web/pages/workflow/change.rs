@@ -25,10 +25,10 @@ pub(crate) async fn change(
 ) -> Result<Response, ErrorPage> {
     let (mut run, fields) = (Run { namespace, id: workflow, run }, Fields::parse(&body));
     // A message that is sent again must not reach two runs, so messages do not follow the chain.
-    if ["pause", "unpause", "cancel", "terminate"].contains(&name.as_str()) {
-        if let Some(latest) = run.latest(&api).await?.filter(|latest| latest.goes_on) {
-            run.run = latest.run_id;
-        }
+    if ["pause", "unpause", "cancel", "terminate"].contains(&name.as_str())
+        && let Some(latest) = run.latest(&api).await?.filter(|latest| latest.goes_on)
+    {
+        run.run = latest.run_id;
     }
     change_run(api, run, name, fields).await
 }

@@ -183,10 +183,10 @@ pub(super) fn steps<'e>(events: impl IntoIterator<Item = &'e HistoryEvent>) -> V
             }
             _ => {}
         }
-        if let Some((first, outcome, failure)) = end(event.event_id, attributes) {
-            if let Some(step) = steps.get_mut(&first) {
-                (step.ended, step.outcome, step.failure) = (event.event_time, outcome, failure.or(step.failure));
-            }
+        if let Some((first, outcome, failure)) = end(event.event_id, attributes)
+            && let Some(step) = steps.get_mut(&first)
+        {
+            (step.ended, step.outcome, step.failure) = (event.event_time, outcome, failure.or(step.failure));
         }
     }
     steps.into_values().collect()

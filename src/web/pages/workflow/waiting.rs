@@ -177,10 +177,10 @@ async fn workflow_task(
     task: &PendingWorkflowTaskInfo,
     pending: &Pending,
 ) -> Vec<Sentence> {
-    if let Some(place) = &pending.awaited_place {
-        if let Some(why) = full_limit(api, &run.namespace, place).await {
-            return vec![(html! { "It" (why) }, false)];
-        }
+    if let Some(place) = &pending.awaited_place
+        && let Some(why) = full_limit(api, &run.namespace, place).await
+    {
+        return vec![(html! { "It" (why) }, false)];
     }
     let mut sentences = Vec::new();
     if let Some(failure) = &pending.task_failure {

@@ -64,10 +64,11 @@ fn compare(checked: &mut Checked, run: &Run, sent: &BTreeMap<i64, Sent>) {
             checked.violation(&run.key, format!("signal {number}, acknowledged at {when:.3} s, is not in the history"));
             continue;
         };
-        if let Some((earlier, place, acknowledged_then)) = before {
-            if place > at && Some(acknowledged_then) < sent.first_invoke {
-                checked.violation(&run.key, format!("signal {earlier} stands after {number}, which was sent later"));
-            }
+        if let Some((earlier, place, acknowledged_then)) = before
+            && place > at
+            && Some(acknowledged_then) < sent.first_invoke
+        {
+            checked.violation(&run.key, format!("signal {earlier} stands after {number}, which was sent later"));
         }
         before = Some((*number, at, acknowledged));
     }

@@ -117,10 +117,10 @@ impl Tree {
 
     pub fn rename(&mut self, from: u64, name: &OsStr, to: u64, new_name: &OsStr) -> Result<(), Errno> {
         let number = self.lookup(from, name)?;
-        if let Some(&replaced) = self.names(to)?.get(new_name) {
-            if matches!(self.node(replaced)?, Node::Directory { now, .. } if !now.is_empty()) {
-                return Err(Errno::ENOTEMPTY);
-            }
+        if let Some(&replaced) = self.names(to)?.get(new_name)
+            && matches!(self.node(replaced)?, Node::Directory { now, .. } if !now.is_empty())
+        {
+            return Err(Errno::ENOTEMPTY);
         }
         self.names_mut(from)?.remove(name);
         self.names_mut(to)?.insert(new_name.to_owned(), number);

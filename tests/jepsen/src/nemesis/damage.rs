@@ -142,10 +142,10 @@ fn is_refusal(how: &str) -> bool {
 
 /// Checks that a node that started despite corrupt files has not crashed since. A deliberate exit is allowed.
 pub async fn left_well(cluster: &Cluster, node: u64) {
-    if let Some((_, how)) = cluster.await_end(node, LOOK).await {
-        if !is_refusal(&how) {
-            cluster.complain(node, format!("some time after its files were damaged it ended with {how}"));
-        }
+    if let Some((_, how)) = cluster.await_end(node, LOOK).await
+        && !is_refusal(&how)
+    {
+        cluster.complain(node, format!("some time after its files were damaged it ended with {how}"));
     }
 }
 
