@@ -17,7 +17,7 @@ use proto::temporal::api::workflowservice::v1::{
 };
 use statemachine::slot_of;
 use tokio::task::spawn_local;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::growth::come_to_rest;
 use crate::faults::{self, DiskFault, Fault};
@@ -131,9 +131,12 @@ pub async fn backlog_outlasts_a_shard(leader_stays: bool) {
     }
     let node = pick(&Vec::from_iter(site.nodes.iter().copied().filter(|node| !lost.contains(node))));
     let orders = BTreeSet::from_iter((0..200).map(|number| format!("order-{number}")));
+    let began = Instant::now();
     for id in &orders {
         load::start_order(client(node), id, "backlog").await.expect("all works");
     }
+    // The time to notice the loss, and two writes for each task at the speed of this seed's disks and links.
+    let limit = Duration::from_secs(15) + began.elapsed() * 2;
     let mut taken = BTreeSet::from_iter(take_task(node, "backlog").await);
     faults::inject(lost.iter().copied().map(faults::crash)).await;
     let mut work = async |wanted: &BTreeSet<String>| {
@@ -142,13 +145,14 @@ pub async fn backlog_outlasts_a_shard(leader_stays: bool) {
                 taken.extend(take_task(node, "backlog").await);
             }
         };
-        timeout(Duration::from_secs(30), all).await.ok();
+        timeout(limit, all).await.ok();
         wanted - &taken
     };
     let waiting = work(&orders).await;
     require(!waiting.is_empty(), "scenario", || "no task has waited for the shard".into());
     let exists = join_all(waiting.iter().map(|id| load::start_order(client(node), id, "backlog"))).await;
-    require(exists.iter().all(Result::is_err), "progress", || "the tasks of shards with a quorum wait".into());
+    let held_up = Vec::from_iter(waiting.iter().zip(exists).filter(|(_, exists)| exists.is_ok()).map(|(id, _)| id));
+    require(held_up.is_empty(), "progress", || format!("tasks of shards with a quorum wait: {held_up:?}"));
     faults::heal();
     come_to_rest(&site).await;
     require(work(&waiting).await.is_empty(), "progress", || "tasks wait although their shard is back".into());
