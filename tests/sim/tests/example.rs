@@ -1,12 +1,11 @@
 //! Runs one of the simulations that need a process for each seed.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Returns the path of the simulation binary. Cargo builds it together with the tests, but not with `--test`.
 fn program(name: &str) -> PathBuf {
-    let here = std::env::current_exe().expect("this test binary");
-    let program = here.ancestors().nth(2).expect("a target directory").join("examples").join(name);
+    let program = Path::new(env!("CARGO_BIN_EXE_sim")).with_file_name("examples").join(name);
     assert!(program.exists(), "{} is missing; run `cargo test -p sim` without --test", program.display());
     program
 }
