@@ -1,20 +1,22 @@
-//! Runs openraft's own test suite for storage implementations on ours.
+//! Runs openraft's own test suite for storage implementations on ours, and tests how entries are read for applying.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use openraft::StorageError;
+use futures::TryStreamExt;
+use openraft::storage::RaftLogStorageExt;
 use openraft::testing::log::{StoreBuilder, Suite};
+use openraft::{EntryPayload, RaftLogReader, StorageError};
 use statemachine::Effect;
 
-use super::EffectSink;
 use super::applier::{Applier, Context};
 use super::failed_entry::FailedEntries;
 use super::log::Log;
 use super::machine::Machine;
 use super::shard_time::ShardTime;
-use super::types::TypeConfig;
-use crate::storage::{LogStore, Resources, StateStore, StorageConfig};
+use super::types::{Command, RaftEntry, TypeConfig};
+use super::{EffectSink, codec};
+use crate::storage::{LogId, LogStore, Resources, StateStore, StorageConfig};
 
 struct Nobody;
 
@@ -53,6 +55,22 @@ impl StoreBuilder<TypeConfig, Log, Machine, Guard> for Builder {
             Machine::new(log, store, applier, Arc::default(), failed),
         ))
     }
+}
+
+#[tokio::test]
+async fn a_large_proposal_is_read_only_when_it_is_applied() {
+    let (_guard, mut log, _) = Builder.build().await.expect("the stores open");
+    let entries = [(0, 100), (1, 1 << 20)].map(|(index, bytes)| RaftEntry {
+        log_id: codec::log_id_from_store(LogId { term: 1, leader: 1, index }),
+        payload: EntryPayload::Normal(Command { proposal: vec![7; bytes].into(), has_format: true }),
+    });
+    log.blocking_append(entries.clone()).await.expect("they are stored");
+
+    let mut read: Vec<RaftEntry> = log.entries_stream(0..2).await.try_collect().await.expect("they are there");
+    assert_eq!(read[0], entries[0]);
+    assert!(matches!(&read[1].payload, EntryPayload::Normal(command) if command.proposal.is_empty()));
+    log.complete(&mut read[1]).await.expect("it is there");
+    assert!(read == entries);
 }
 
 #[tokio::test]
