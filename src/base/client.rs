@@ -97,7 +97,7 @@ impl Interceptor for Authorization {
 impl ApiConnector {
     pub fn new(tls: &TlsFlags, key: &KeyFlag) -> anyhow::Result<Self> {
         let authorization = key.api_key.as_ref().map(|key| {
-            let value = AsciiMetadataValue::try_from(format!("Bearer {}", key.trim()));
+            let value = AsciiMetadataValue::try_from(format!("Bearer {}", key.trim()).as_bytes());
             value.map_err(|_| anyhow!("--api-key: contains characters that no key has"))
         });
         Ok(Self { connector: tls.connector(None)?, authorization: Authorization(authorization.transpose()?) })

@@ -13,7 +13,7 @@ use std::time::Duration;
 use parking_lot::{Mutex, RwLock};
 use tokio::time::Instant;
 use tonic::Status;
-use tonic::metadata::errors::InvalidMetadataValue;
+use tonic::metadata::errors::InvalidMetadataValueBytes;
 use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 
 /// gRPC metadata keys of a peer RPC: the cluster's name, the calling node, the target node, and the cluster's origin.
@@ -100,8 +100,9 @@ struct Known {
 
 impl Identity {
     /// Fails if the cluster's name contains characters that metadata cannot carry.
-    pub fn new(node: u64, cluster: &str) -> Result<Arc<Self>, InvalidMetadataValue> {
-        let cluster = cluster.parse()?;
+    pub fn new(node: u64, cluster: &str) -> Result<Arc<Self>, InvalidMetadataValueBytes> {
+        // Converting a string would refuse all but ASCII.
+        let cluster = cluster.as_bytes().try_into()?;
         Ok(Arc::new(Self {
             node,
             cluster,

@@ -51,7 +51,9 @@ pub(super) async fn protect(State(guard): State<Guard>, mut request: Request, ne
         response.headers_mut().entry(HeaderName::from_static(name)).or_insert(HeaderValue::from_static(value));
     }
     let policy = guard.content_policy();
-    response.headers_mut().extend(HeaderValue::from_str(&policy).map(|policy| (CONTENT_SECURITY_POLICY, policy)));
+    response
+        .headers_mut()
+        .extend(HeaderValue::from_bytes(policy.as_bytes()).map(|policy| (CONTENT_SECURITY_POLICY, policy)));
     response
 }
 

@@ -47,7 +47,10 @@ pub fn text<'h>(headers: &'h HeaderMap, name: &str) -> &'h str {
 pub fn to_http(headers: &BTreeMap<String, String>) -> Result<HeaderMap, String> {
     let converted = |(name, value): (&String, &String)| {
         let name = HeaderName::try_from(name).map_err(|_| format!("invalid header field name {name:?}"))?;
-        Ok((name, HeaderValue::try_from(value).map_err(|_| format!("invalid header field value {value:?}"))?))
+        Ok((
+            name,
+            HeaderValue::from_bytes(value.as_bytes()).map_err(|_| format!("invalid header field value {value:?}"))?,
+        ))
     };
     headers.iter().filter(|(name, _)| !is_framing(name)).map(converted).collect()
 }
@@ -77,6 +80,13 @@ mod tests {
         let names = ["Host", "Content-Length", "transfer-encoding", "TE", "Authorization", "X-Host"];
         let sent = to_http(&names.map(|name| (name.to_owned(), "x".to_owned())).into()).expect("valid");
         assert_eq!(sent.keys().map(HeaderName::as_str).collect::<Vec<_>>(), ["authorization", "x-host"]);
+    }
+
+    #[test]
+    fn a_value_may_be_any_text_without_control_characters() {
+        let sent = |value: &str| to_http(&[("customer".to_owned(), value.to_owned())].into());
+        assert_eq!(text(&sent("Müller 🙂").expect("valid"), "customer"), "Müller 🙂");
+        assert!(sent("two\nlines").is_err());
     }
 
     #[test]

@@ -11,7 +11,7 @@ use everstep_raft::{Identity, PeerDirectory};
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use proto::everstep::peer::v1::cluster_client::ClusterClient;
 use statemachine::state;
-use tonic::metadata::errors::InvalidMetadataValue;
+use tonic::metadata::errors::InvalidMetadataValueBytes;
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
@@ -61,7 +61,7 @@ impl Peers {
         cluster_id: &str,
         this_node: u64,
         nodes: impl IntoIterator<Item = state::Node>,
-    ) -> Result<Self, InvalidMetadataValue> {
+    ) -> Result<Self, InvalidMetadataValueBytes> {
         let nodes: BTreeMap<u64, state::Node> = nodes.into_iter().map(|node| (node.node_id, node)).collect();
         let configured = nodes.values().filter(|node| node.node_id != this_node);
         let configured = configured.map(|node| (node.node_id, node.peer_address.clone()));

@@ -71,7 +71,7 @@ impl Completion {
             ("nexus-operation-close-time", close.to_rfc3339_opts(SecondsFormat::AutoSi, true)),
             (headers::LINK, links::to_header(links::to_nexus(&self.link).as_slice())),
         ];
-        let content_type = content_type.filter(|text| http::HeaderValue::try_from(text).is_ok());
+        let content_type = content_type.filter(|text| http::HeaderValue::from_bytes(text.as_bytes()).is_ok());
         let defaults = defaults.into_iter().chain(content_type.map(|text| ("content-type", text)));
         let header = defaults.map(|(name, value)| (name.to_owned(), value)).chain(self.header.clone()).collect();
         client::post(&self.url, &header, body)

@@ -243,7 +243,7 @@ impl Server {
         let mut request = Request::new(message);
         request.metadata_mut().insert("client-name", AsciiMetadataValue::from_static(MIGRATION_CLIENT));
         // Temporal Cloud routes requests with an API key by this header.
-        if let Ok(namespace) = self.namespace.parse() {
+        if let Ok(namespace) = AsciiMetadataValue::try_from(self.namespace.as_bytes()) {
             request.metadata_mut().insert("temporal-namespace", namespace);
         }
         if let Some(cluster) = self.cluster.get() {
