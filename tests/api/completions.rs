@@ -223,11 +223,13 @@ async fn run_activity(client: &mut Client, is_eager: bool) -> service::PollActiv
 async fn a_worker_is_told_to_cancel_an_activity_by_the_very_token_that_it_has() {
     for (is_eager, closes) in [(false, false), (false, true), (true, false), (true, true)] {
         let (_directory, node, mut client) = started(|config| config.features.worker_commands = true).await;
-        let task_token = run_activity(&mut client, is_eager).await.task_token;
+        let service::PollActivityTaskQueueResponse { task_token, scheduled_event_id, .. } =
+            run_activity(&mut client, is_eager).await;
+        assert_eq!(scheduled_event_id, 5);
         if closes {
             terminate(&mut client, "default", "order").await;
         } else {
-            let cancel = commands::RequestCancelActivityTaskCommandAttributes { scheduled_event_id: 5 };
+            let cancel = commands::RequestCancelActivityTaskCommandAttributes { scheduled_event_id };
             let cancel = Attributes::RequestCancelActivityTaskCommandAttributes(cancel);
             let commands = only(CommandType::RequestCancelActivityTask, cancel);
             let done = Completion { commands, ..take_task(&mut client).await };
