@@ -42,6 +42,13 @@ impl Failed {
         std::error::Error::source(&self.status).is_some()
     }
 
+    /// Returns whether the server was away or busy, so that the same request may succeed later.
+    pub fn is_transient(&self) -> bool {
+        use Code::{Aborted, Cancelled, DeadlineExceeded, ResourceExhausted, Unavailable, Unknown};
+        matches!(self.status.code(), Unavailable | ResourceExhausted | DeadlineExceeded | Cancelled | Aborted | Unknown)
+            && !is_too_large(&self.status)
+    }
+
     /// Returns whether the server lacks the feature, or keeps it from this caller.
     pub fn is_not_offered(&self) -> bool {
         matches!(self.status.code(), Code::Unimplemented | Code::PermissionDenied)

@@ -24,7 +24,7 @@ use tonic::transport::Endpoint;
 use tonic::{Code, Request, Status};
 
 pub use self::failed::Failed;
-use self::failed::{is_refusal, is_too_large};
+use self::failed::is_refusal;
 pub use self::rpcs::Rpc;
 use crate::condition::{Condition, LIFETIME};
 use crate::uncertain::Findings;
@@ -254,7 +254,6 @@ impl Server {
 
     /// Sends a request until it is answered or refused, or until the server has been away for too long.
     pub async fn call<R: Rpc>(&self, message: R) -> Result<R::Response, Failed> {
-        use Code::{Aborted, Cancelled, DeadlineExceeded, Internal, ResourceExhausted, Unavailable, Unknown};
         let (began, mut backoff) = (Instant::now(), Duration::from_millis(50));
         for attempt in 1.. {
             let failed = match self.call_once(message.clone(), REQUEST_TIMEOUT).await {
@@ -265,11 +264,8 @@ impl Server {
                 Err(failed) => failed,
             };
             let may_pass = match failed.status.code() {
-                Unavailable | ResourceExhausted | DeadlineExceeded | Cancelled | Aborted | Unknown => {
-                    !is_too_large(&failed.status)
-                }
-                Internal => attempt < INTERNAL_ATTEMPTS,
-                _ => failed.is_between_tasks() && began.elapsed() < TASK_RETRY_MAX,
+                Code::Internal => attempt < INTERNAL_ATTEMPTS,
+                _ => failed.is_transient() || (failed.is_between_tasks() && began.elapsed() < TASK_RETRY_MAX),
             };
             let is_reached = self.has_answered.load(Relaxed) || !failed.is_unreached();
             if !may_pass || began.elapsed() >= if is_reached { PATIENCE } else { FIRST_PATIENCE } {
@@ -337,7 +333,7 @@ impl Server {
             Err(failed) if failed.status.code() == Code::Unimplemented => {
                 Err(anyhow!("{self} does not serve Temporal's API"))
             }
-            Err(failed) if std::error::Error::source(&failed.status).is_some() => {
+            Err(failed) if failed.is_unreached() && !self.has_answered.load(Relaxed) => {
                 Err(anyhow!("{failed}; check the address, and whether the server needs TLS or a client certificate"))
             }
             answer => Ok(Some(answer?)),
@@ -360,6 +356,7 @@ impl Server {
             Err(failed) if failed.status.code() == Code::Unimplemented => Ok(None),
             // A proxy in front of Temporal may deny every service that it does not know.
             Err(failed) if failed.is_not_offered() && failed.status.message() != "Request unauthorized." => Ok(None),
+            Err(failed) if failed.is_transient() || failed.is_unreached() => Err(failed.into()),
             Err(failed) => Err(failed).context("a migration needs the cluster's admin role, and data format 3"),
         }
     }

@@ -115,7 +115,7 @@ async fn begin(migration: &Migration, report: &mut Report) -> anyhow::Result<Cre
         found.as_ref().is_none_or(|found| !found.is_undone),
         "an `undo` has begun: run it to its end, after `undo --force` if it names a cut, and then copy again"
     );
-    survey::obstacle_of_target(target).await.map_or(Ok(()), |obstacle| Err(anyhow::anyhow!("{obstacle}")))?;
+    survey::obstacle_of_target(target).await?.map_or(Ok(()), |obstacle| Err(anyhow::anyhow!("{obstacle}")))?;
     copy_settings(migration, found.as_ref(), report).await?;
     find(migration).await?.context("the new namespace has disappeared")
 }
@@ -187,7 +187,7 @@ async fn record(migration: &Migration, key: &str, time: i64) -> anyhow::Result<(
 pub(super) async fn check(migration: &Arc<Migration>) -> anyhow::Result<Report> {
     owner::require_no_other(migration, find(migration).await?.as_ref().map(Created::successor)).await?;
     let mut report = Report::default();
-    survey::obstacle_of_target(&migration.target).await.into_iter().for_each(|obstacle| report.problem(obstacle));
+    survey::obstacle_of_target(&migration.target).await?.into_iter().for_each(|obstacle| report.problem(obstacle));
     let wait = trial::all(migration, "", None, &mut report).await?.wait;
     survey::open_runs(migration, wait, &mut report).await?.add_notes(&mut report);
     report.count("closed_runs", migration.source.count_runs("").await? - report.counted("open_runs"));

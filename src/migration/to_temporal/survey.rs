@@ -20,7 +20,6 @@ use crate::{Migration, endpoints, outage, schedules, standalone};
 /// How long the source may take to settle. A workflow task times out after two minutes at most.
 const SETTLING_MAX: Duration = Duration::from_secs(150);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// A namespace that every Temporal server has.
 pub const SYSTEM_NAMESPACE: &str = "temporal-system";
 
@@ -87,7 +86,7 @@ pub fn running_activities(run: &Described, sealed: Option<i64>) -> impl Iterator
 }
 
 /// Asks Temporal to import a run without events, which it refuses in one way if it could import real ones.
-pub async fn obstacle_of_target(target: &Server) -> Option<Problem> {
+pub async fn obstacle_of_target(target: &Server) -> anyhow::Result<Option<Problem>> {
     let execution =
         Some(WorkflowExecution { workflow_id: "everstep-check".into(), run_id: uuid::Uuid::new_v4().to_string() });
     let request = ImportWorkflowExecutionRequest {
@@ -96,17 +95,15 @@ pub async fn obstacle_of_target(target: &Server) -> Option<Problem> {
         version_history: Some(Versions::default()),
         ..Default::default()
     };
-    let failed = target
-        .call_once(request, REQUEST_TIMEOUT)
-        .await
-        .err()
-        .filter(|failed| failed.status.code() != Code::InvalidArgument)?;
     let needs = "it must offer its AdminService, and have `clusterMetadata.enableGlobalNamespace: true`";
-    let reason = match failed.is_unreached() || failed.status.code() == Code::DeadlineExceeded {
-        true => format!("it has not answered, so run the command again: {failed}"),
-        false => format!("{needs}: {}", failed.status.message()),
-    };
-    Some(Problem::new("server", &target.to_string(), reason))
+    match target.call(request).await {
+        Err(failed) if failed.is_transient() || failed.is_unreached() => Err(failed.into()),
+        Err(failed) if failed.status.code() != Code::InvalidArgument => {
+            let (message, code) = (failed.status.message(), failed.status.code());
+            Ok(Some(Problem::new("server", &target.to_string(), format!("{needs}: {message} ({code:?})"))))
+        }
+        _ => Ok(None),
+    }
 }
 
 /// Describes the open runs, and reports those that cannot go on at Temporal after waiting that long for a worker.
