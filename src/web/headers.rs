@@ -100,8 +100,9 @@ impl Guard {
 
 /// Returns the value of a cookie.
 pub fn cookie<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
-    let cookies = headers.get_all(COOKIE).iter().filter_map(|value| value.to_str().ok());
-    let mut pairs = cookies.flat_map(|line| line.split(';')).filter_map(|pair| pair.trim().split_once('='));
+    // Other applications on the host may have set cookies that are no text.
+    let cookies = headers.get_all(COOKIE).iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
+    let mut pairs = cookies.filter_map(|pair| str::from_utf8(pair).ok()?.trim().split_once('='));
     pairs.find(|(found, _)| *found == name).map(|(_, value)| value)
 }
 
@@ -133,6 +134,12 @@ fn text<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_cookie_is_found_beside_those_that_are_not_ascii() {
+        let line = HeaderValue::from_bytes(b"a=\xc3\xa9; b=\xe9; session=1").expect("it has no control characters");
+        assert_eq!(cookie(&HeaderMap::from_iter([(COOKIE, line)]), "session"), Some("1"));
+    }
 
     #[test]
     fn changes_without_a_login_need_a_local_or_configured_host_name() {
