@@ -50,6 +50,12 @@ impl Named {
     }
 }
 
+/// Returns a label whose value a user has chosen. The exporter takes two backslashes for an escaped one, so that different
+/// names would share a series.
+fn named(key: &'static str, name: String) -> Label {
+    Label::new(key, if name.contains('\\') { name.replace('\\', r"\\") } else { name })
+}
+
 fn labels(service: &'static str, operation: &'static str, namespace: String) -> Vec<Label> {
     let mut labels = Vec::with_capacity(7);
     labels.extend([
@@ -82,7 +88,7 @@ impl Queue<'_> {
         let name = if QUEUES.admits((self.namespace, self.name), || ()) { self.name } else { OMITTED };
         let mut labels = labels(service, operations[self.task_type as usize - 1], self.namespace.into());
         labels.extend([
-            Label::new("taskqueue", name.to_owned()),
+            named("taskqueue", name.to_owned()),
             Label::from_static_parts("task_type", type_name(self.task_type)),
         ]);
         labels
@@ -193,8 +199,8 @@ fn count(names: Labels, ending: Ending, more: u64) {
         Ending::ActivityTimedOut(_) => ("activity_task_timeout", "TimerActiveTaskActivityTimeout"),
     };
     let mut labels = labels("history", operation, names.namespace.clone());
-    labels.extend([Label::new("taskqueue", names.task_queue), Label::new("workflowType", names.workflow_type)]);
-    labels.extend((operation != RUN).then(|| Label::new("activityType", names.activity_type)));
+    labels.extend([named("taskqueue", names.task_queue), named("workflowType", names.workflow_type)]);
+    labels.extend((operation != RUN).then(|| named("activityType", names.activity_type)));
     if let Ending::ActivityTimedOut(kind) = ending {
         count_timeout(kind, operation, names.namespace, more);
         labels.push(Label::from_static_parts("timeout_type", timeout_name(kind)));
@@ -236,6 +242,19 @@ fn count_schedule_event(namespace: &str, event: ScheduleEvent, more: u64) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn backslashes_in_names_reach_prometheus() {
+        let recorder = metrics_exporter_prometheus::PrometheusBuilder::new().build_recorder();
+        for name in [r"a\b", r"a\\b", r#"a\""#] {
+            let count = || metrics::counter!("runs", vec![named("type", name.into())]).increment(1);
+            metrics::with_local_recorder(&recorder, count);
+        }
+        let page = recorder.handle().render();
+        for escaped in [r"a\\b", r"a\\\\b", r#"a\\\""#] {
+            assert!(page.contains(&format!("runs{{type=\"{escaped}\"}} 1")), "{page}");
+        }
+    }
 
     #[test]
     fn names_beyond_the_limit_get_no_series() {
