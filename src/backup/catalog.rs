@@ -15,6 +15,7 @@ use statemachine::state::Split;
 use super::Storage;
 use super::objects::{
     CLUSTER, Description, ENCRYPTED_FORMAT, Missing, PROGRESS, Progress, ShardObjects, SnapshotName, file_path,
+    in_cluster,
 };
 use super::ranges::TimeRange;
 
@@ -64,12 +65,8 @@ impl fmt::Display for Problem {
                 )
             }
             Self::LostManifest { shard, snapshot } => {
-                write!(
-                    f,
-                    "{shard}/{} is damaged or missing; {shard}/{} names it",
-                    snapshot.path(),
-                    snapshot.expected_path()
-                )
+                let record = in_cluster(*shard, &snapshot.expected_path());
+                write!(f, "{shard}/{} is damaged or missing; {record} names it", snapshot.path())
             }
             Self::LostFile { shard, snapshot, path } => {
                 write!(f, "{shard}/{path} is missing or damaged; {shard}/{} needs it", snapshot.path())
@@ -114,7 +111,7 @@ impl StoredCluster {
         let Description { cluster_id, data_shards, records_gaps, splits, .. } = description;
         let mut shards = Vec::new();
         for shard in 0..=data_shards as usize {
-            let objects = list_shard(storage, &format!("{uuid}/{shard}")).await?;
+            let objects = list_shard(storage, uuid, shard).await?;
             shards.push(ShardObjects { progress: progress.get(shard).copied(), ..objects });
         }
         let lacks_splits = progress.len() > shards.len();
@@ -227,12 +224,12 @@ pub(super) async fn read_progress(storage: &Storage, uuid: &str) -> anyhow::Resu
     Ok(Progress::decode(&storage.read_plain(&format!("{uuid}/{PROGRESS}")).await?.unwrap_or_default()))
 }
 
-async fn list_shard(storage: &Storage, folder: &str) -> anyhow::Result<ShardObjects> {
+async fn list_shard(storage: &Storage, uuid: &str, shard: usize) -> anyhow::Result<ShardObjects> {
     // List in the reverse of the order of writing (manifests before their files), so that a backup in progress does not
     // appear to have lost objects.
-    let mut objects = list_kinds(storage, folder, &["expected", "snapshots", "files", "log", "gaps"]).await?;
+    let mut objects = list_kinds(storage, uuid, shard, &["expected", "snapshots", "files", "log", "gaps"]).await?;
     let read = |name: SnapshotName| async move {
-        match storage.read(&format!("{folder}/{}", name.path())).await {
+        match storage.read(&format!("{uuid}/{shard}/{}", name.path())).await {
             Err(error) if error.is::<Damaged>() => Ok(Some((name, None))),
             // A manifest that is missing here was pruned after the listing.
             object => anyhow::Ok(object?.map(|object| (name, name.manifest(&object)))),
@@ -243,7 +240,7 @@ async fn list_shard(storage: &Storage, folder: &str) -> anyhow::Result<ShardObje
     objects.snapshots = manifests.into_iter().flatten().collect();
     if objects.expected.iter().any(|name| !objects.snapshots.contains_key(name)) {
         // The manifest may have been pruned after the listing.
-        objects.expected = &objects.expected & &list_kinds(storage, folder, &["expected"]).await?.expected;
+        objects.expected = &objects.expected & &list_kinds(storage, uuid, shard, &["expected"]).await?.expected;
         for &name in &objects.expected {
             objects.snapshots.entry(name).or_default();
         }
@@ -251,10 +248,10 @@ async fn list_shard(storage: &Storage, folder: &str) -> anyhow::Result<ShardObje
     Ok(objects)
 }
 
-async fn list_kinds(storage: &Storage, folder: &str, kinds: &[&str]) -> anyhow::Result<ShardObjects> {
+async fn list_kinds(storage: &Storage, uuid: &str, shard: usize, kinds: &[&str]) -> anyhow::Result<ShardObjects> {
     let mut objects = ShardObjects::default();
     for kind in kinds {
-        for object in storage.list(&format!("{folder}/{kind}")).await? {
+        for object in storage.list(&format!("{uuid}/{}", in_cluster(shard, kind))).await? {
             objects.add(&format!("{kind}/{}", object.name), object.bytes);
         }
     }

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use super::checks::FileChecks;
 use super::log_copy::LogCopy;
-use super::objects::{CLUSTER, Description, ENCRYPTED_FORMAT, Missing, PROGRESS, Progress, ShardObjects};
+use super::objects::{CLUSTER, Description, ENCRYPTED_FORMAT, Missing, PROGRESS, Progress, ShardObjects, in_cluster};
 use super::source::SourceCluster;
 use super::{Source, Storage, StoredCluster};
 
@@ -344,7 +344,7 @@ impl Copies {
     /// Stores a log segment or an empty record, and adds it to the in-memory catalog.
     pub(super) async fn write(&self, shard: usize, path: &str, data: Bytes) -> anyhow::Result<()> {
         let bytes = data.len() as u64;
-        self.storage.write(&format!("{}/{path}", self.folder(shard)), data).await?;
+        self.storage.write(&format!("{}/{}", self.source.uuid, in_cluster(shard, path)), data).await?;
         self.known().note(Change { shard, path: path.into(), bytes: Some(bytes) });
         Ok(())
     }
@@ -352,7 +352,7 @@ impl Copies {
     pub(super) async fn delete(&self, shard: usize, path: &str) -> anyhow::Result<()> {
         let forget = || self.known().note(Change { shard, path: path.into(), bytes: None });
         forget();
-        self.storage.delete(&format!("{}/{path}", self.folder(shard))).await?;
+        self.storage.delete(&format!("{}/{}", self.source.uuid, in_cluster(shard, path))).await?;
         // A listing that has begun meanwhile may have found the object.
         forget();
         Ok(())

@@ -7,9 +7,9 @@
 //! <UUID of the cluster>/seals/<seal number>                the cluster used this storage when it was sealed
 //! <UUID of the cluster>/<shard>/files/<hash>               files of snapshots, each stored once
 //! <UUID of the cluster>/<shard>/snapshots/<index>-<time>   a snapshot's manifest: last entry, and a time after it
-//! <UUID of the cluster>/<shard>/expected/<index>-<time>    empty: that manifest was stored, and has not been pruned
 //! <UUID of the cluster>/<shard>/log/<first>-<last>-<time>  entries; all up to that time are in this object or before
 //! <UUID of the cluster>/<shard>/gaps/<first>-<last>        empty: these entries could no longer be copied
+//! <UUID of the cluster>/expected/<shard>/<index>-<time>    empty: that manifest was stored, and has not been pruned
 //! ```
 //! Times are nanoseconds since the epoch. Version 0.2.0 neither writes nor reads `progress.json`, `claims`, `seals` and `gaps`.
 //! Versions before 0.4.0 ignore `expected`.
@@ -224,6 +224,15 @@ impl Missing {
 /// Returns the path of a snapshot's file.
 pub(super) fn file_path(file: &SnapshotFile) -> String {
     format!("files/{}", hex::encode(&file.hash))
+}
+
+/// Returns where a shard's object, or kind of objects, is in the cluster's folder. The records of manifests are outside the shard's
+/// folder, so that they reveal its loss too.
+pub(super) fn in_cluster(shard: usize, path: &str) -> String {
+    match path.strip_prefix("expected") {
+        Some(name) => format!("expected/{shard}{name}"),
+        None => format!("{shard}/{path}"),
+    }
 }
 
 /// One shard's objects in a backup storage, sorted by name.

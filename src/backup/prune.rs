@@ -12,7 +12,7 @@ use chrono::{DateTime, Utc};
 use everstep_base::boxed;
 
 use super::checks::FileChecks;
-use super::objects::{CLUSTER, ShardObjects, SnapshotName, file_path};
+use super::objects::{CLUSTER, ShardObjects, SnapshotName, file_path, in_cluster};
 use super::{Problem, Storage, StoredCluster, TimeRange};
 
 /// Minimum age at which a file that no manifest refers to is deleted. A younger file may belong to a snapshot that is
@@ -75,7 +75,7 @@ pub(super) async fn with_checks(
         for path in &unused {
             cluster.shards[shard].files.remove(path);
             if !is_dry {
-                storage.delete(&format!("{folder}/{path}")).await?;
+                storage.delete(&format!("{}/{}", cluster.uuid, in_cluster(shard, path))).await?;
             }
         }
         for kind in ["files", "log"].into_iter().filter(|_| !is_dry) {

@@ -77,7 +77,7 @@ const LOSSES: [Loss; 12] = [
             .expect("written");
     }),
     ("a bit of the progress", |top| flip(&top.join("progress.json"))),
-    ("a shard", |top| remove(&top.join("2"))),
+    ("a shard and its records", |top| ["2", "expected/2"].iter().for_each(|folder| remove(&top.join(folder)))),
     ("the newest manifest", |top| remove(&last(&top.join("2/snapshots")))),
     ("the end of a manifest", |top| fs_err::write(last(&top.join("2/snapshots")), []).expect("written")),
     ("a file", |top| remove(&newest_file(top))),
@@ -128,7 +128,7 @@ async fn deleted_manifests_are_reported_until_they_are_put_back_or_given_up() {
     let site = copied().await;
     let (before, (_, copy)) = (beginning(&site).expect("it is whole"), duplicate(&site, "copy"));
     let shard = entries(&site.storage()).remove(0).join("2");
-    let (manifests, records) = (entries(&shard.join("snapshots")), entries(&shard.join("expected")));
+    let (manifests, records) = (entries(&shard.join("snapshots")), entries(&shard.with_file_name("expected/2")));
     remove(&manifests[0]);
     assert_eq!(beginning(&site), None);
 
@@ -148,20 +148,24 @@ async fn deleted_manifests_are_reported_until_they_are_put_back_or_given_up() {
     remove(&manifests[0]);
     remove(&records[0]);
     assert!(beginning(&site) > Some(before));
+
+    remove(&shard);
+    site.create();
+    assert_eq!(beginning(&site), None, "the shard's earlier moments are lost");
     site.node.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_manifest_is_expected_after_an_interrupted_copy_and_until_it_is_pruned() {
     let site = copied().await;
-    let shard = entries(&site.storage()).remove(0).join("2");
-    let names = |kind| Vec::from_iter(entries(&shard.join(kind)).iter().map(|it| it.file_name().map(OsString::from)));
-    remove(&last(&shard.join("expected")));
+    let top = entries(&site.storage()).remove(0);
+    let names = |folder| Vec::from_iter(entries(&top.join(folder)).iter().map(|it| it.file_name().map(OsString::from)));
+    remove(&last(&top.join("expected/2")));
     site.fill("later", 20).await;
     site.create();
-    assert_eq!((names("expected").len(), names("expected")), (4, names("snapshots")));
+    assert_eq!((names("expected/2").len(), names("expected/2")), (4, names("2/snapshots")));
     assert!(site.backup(&["prune", "--keep", "1ms"]).is_ok);
-    assert_eq!((names("expected").len(), names("expected")), (1, names("snapshots")));
+    assert_eq!((names("expected/2").len(), names("expected/2")), (1, names("2/snapshots")));
     site.node.shutdown().await;
 }
 
