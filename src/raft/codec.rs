@@ -9,7 +9,7 @@ use openraft::impls::{EmptyNode, leader_id_adv::LeaderId};
 use proto::Message;
 use proto::everstep::peer::v1 as peer;
 
-use super::types::{Command, RaftEntry, RaftLogId, RaftMembership, RaftStoredMembership, RaftVote};
+use super::types::{Command, RaftEntry, RaftLogId, RaftMembership, RaftPayload, RaftStoredMembership, RaftVote};
 use crate::storage::{LogEntry, LogId, StoreError, Vote};
 
 const BLANK: u8 = peer::EntryKind::Blank as u8;
@@ -79,9 +79,7 @@ pub fn entry_from_peer(entry: peer::Entry) -> Result<RaftEntry, StoreError> {
     Ok(RaftEntry { log_id, payload: payload_from_bytes(kind, entry.payload)? })
 }
 
-type Payload = EntryPayload<Command, RaftMembership>;
-
-fn payload_to_bytes(payload: &Payload) -> (u8, Bytes) {
+fn payload_to_bytes(payload: &RaftPayload) -> (u8, Bytes) {
     match payload {
         EntryPayload::Blank => (BLANK, Bytes::new()),
         EntryPayload::Normal(command) => {
@@ -91,7 +89,7 @@ fn payload_to_bytes(payload: &Payload) -> (u8, Bytes) {
     }
 }
 
-fn payload_from_bytes(kind: u8, payload: Bytes) -> Result<Payload, StoreError> {
+fn payload_from_bytes(kind: u8, payload: Bytes) -> Result<RaftPayload, StoreError> {
     match kind {
         BLANK => Ok(EntryPayload::Blank),
         PROPOSAL | PROPOSAL_WITH_FORMAT => {

@@ -15,7 +15,7 @@ use super::log_repair::restart_after;
 use super::recent_rows::RecentRows;
 use super::recover::only_voter;
 use super::shard_time::ShardTime;
-use super::types::{Command, RaftEntry, RaftMembership};
+use super::types::{Command, RaftEntry, RaftPayload};
 use super::{Binary, EffectSink, ReadView, Replica, StoppedNode, codec};
 use crate::storage::{Checkpoint, LogId, ShardLog, SnapshotReceiver, StateStore, StoreError};
 
@@ -141,7 +141,7 @@ impl Rebuild {
         self.apply_own(EntryPayload::Normal(command))
     }
 
-    fn apply_own(&mut self, payload: EntryPayload<Command, RaftMembership>) -> Result<(), StoreError> {
+    fn apply_own(&mut self, payload: RaftPayload) -> Result<(), StoreError> {
         let applied = self.store().progress().applied.unwrap_or(LogId { term: 0, leader: 0, index: 0 });
         let id = LogId { term: applied.term + 1, leader: self.node, index: applied.index + 1 };
         let entry = RaftEntry { log_id: codec::log_id_from_store(id), payload };

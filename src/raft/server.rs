@@ -280,7 +280,7 @@ async fn answer(groups: &Groups, request: peer::ControlRequest) -> Result<contro
         Some(control_request::Kind::Vote(request) | control_request::Kind::PreVote(request))
             if is_before_tombstone(
                 &group.log,
-                vote_from_peer(&group, &request).last_log_id.as_ref().map(codec::log_id_to_store),
+                request.last.as_ref().map(|last| codec::log_id_to_store(&codec::log_id_from_peer(last))),
             ) =>
         {
             Err("the candidate lacks entries that this node once had".to_owned())

@@ -46,7 +46,7 @@ impl RaftTypeConfig for TypeConfig {
     type Vote = openraft::impls::Vote<Self::LeaderId>;
     type Membership = RaftMembership;
     type MembershipEdit = ChangeMembers<u64, EmptyNode>;
-    type Payload = EntryPayload<Command, RaftMembership>;
+    type Payload = RaftPayload;
     type Entry = openraft::impls::Entry<Self::LeaderId, Self::Payload>;
     type AsyncRuntime = openraft_rt_tokio::TokioRuntime;
     type Responder<T>
@@ -66,6 +66,7 @@ pub type Written = Result<ClientWriteResponse<TypeConfig>, ClientWriteError<Type
 pub type RaftLogId = alias::LogIdOf<TypeConfig>;
 pub type RaftVote = alias::VoteOf<TypeConfig>;
 pub type RaftEntry = alias::EntryOf<TypeConfig>;
+pub type RaftPayload = EntryPayload<Command, RaftMembership>;
 pub type RaftMembership = openraft::Membership<u64, EmptyNode>;
 pub type RaftStoredMembership = alias::StoredMembershipOf<TypeConfig>;
 pub type RaftHandle = openraft::Raft<TypeConfig, super::machine::Machine>;
