@@ -38,15 +38,20 @@ impl Failed {
     }
 
     /// Returns whether the connection has failed, so that the status is not the server's.
-    pub fn is_unreached(&self) -> bool {
+    pub(super) fn is_unreached(&self) -> bool {
         std::error::Error::source(&self.status).is_some()
     }
 
     /// Returns whether the server was away or busy, so that the same request may succeed later.
-    pub fn is_transient(&self) -> bool {
+    pub(super) fn is_transient(&self) -> bool {
         use Code::{Aborted, Cancelled, DeadlineExceeded, ResourceExhausted, Unavailable, Unknown};
         matches!(self.status.code(), Unavailable | ResourceExhausted | DeadlineExceeded | Cancelled | Aborted | Unknown)
             && !is_too_large(&self.status)
+    }
+
+    /// Returns whether the failure says nothing about the request, or about the server's configuration.
+    pub fn is_inconclusive(&self) -> bool {
+        self.is_transient() || self.is_unreached()
     }
 
     /// Returns whether the server lacks the feature, or keeps it from this caller.

@@ -356,7 +356,7 @@ impl Server {
             Err(failed) if failed.status.code() == Code::Unimplemented => Ok(None),
             // A proxy in front of Temporal may deny every service that it does not know.
             Err(failed) if failed.is_not_offered() && failed.status.message() != "Request unauthorized." => Ok(None),
-            Err(failed) if failed.is_transient() || failed.is_unreached() => Err(failed.into()),
+            Err(failed) if failed.is_inconclusive() => Err(failed.into()),
             Err(failed) => Err(failed).context("a migration needs the cluster's admin role, and data format 3"),
         }
     }

@@ -97,7 +97,7 @@ pub async fn obstacle_of_target(target: &Server) -> anyhow::Result<Option<Proble
     };
     let needs = "it must offer its AdminService, and have `clusterMetadata.enableGlobalNamespace: true`";
     match target.call(request).await {
-        Err(failed) if failed.is_transient() || failed.is_unreached() => Err(failed.into()),
+        Err(failed) if failed.is_inconclusive() => Err(failed.into()),
         Err(failed) if failed.status.code() != Code::InvalidArgument => {
             let (message, code) = (failed.status.message(), failed.status.code());
             Ok(Some(Problem::new("server", &target.to_string(), format!("{needs}: {message} ({code:?})"))))
