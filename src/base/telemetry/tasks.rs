@@ -52,7 +52,7 @@ impl Named {
 
 /// Returns a label whose value a user has chosen. The exporter takes two backslashes for an escaped one, so that different
 /// names would share a series.
-fn named(key: &'static str, name: String) -> Label {
+pub fn user_label(key: &'static str, name: String) -> Label {
     Label::new(key, if name.contains('\\') { name.replace('\\', r"\\") } else { name })
 }
 
@@ -88,7 +88,7 @@ impl Queue<'_> {
         let name = if QUEUES.admits((self.namespace, self.name), || ()) { self.name } else { OMITTED };
         let mut labels = labels(service, operations[self.task_type as usize - 1], self.namespace.into());
         labels.extend([
-            named("taskqueue", name.to_owned()),
+            user_label("taskqueue", name.to_owned()),
             Label::from_static_parts("task_type", type_name(self.task_type)),
         ]);
         labels
@@ -199,8 +199,8 @@ fn count(names: Labels, ending: Ending, more: u64) {
         Ending::ActivityTimedOut(_) => ("activity_task_timeout", "TimerActiveTaskActivityTimeout"),
     };
     let mut labels = labels("history", operation, names.namespace.clone());
-    labels.extend([named("taskqueue", names.task_queue), named("workflowType", names.workflow_type)]);
-    labels.extend((operation != RUN).then(|| named("activityType", names.activity_type)));
+    labels.extend([user_label("taskqueue", names.task_queue), user_label("workflowType", names.workflow_type)]);
+    labels.extend((operation != RUN).then(|| user_label("activityType", names.activity_type)));
     if let Ending::ActivityTimedOut(kind) = ending {
         count_timeout(kind, operation, names.namespace, more);
         labels.push(Label::from_static_parts("timeout_type", timeout_name(kind)));
@@ -247,7 +247,7 @@ mod tests {
     fn backslashes_in_names_reach_prometheus() {
         let recorder = metrics_exporter_prometheus::PrometheusBuilder::new().build_recorder();
         for name in [r"a\b", r"a\\b", r#"a\""#] {
-            let count = || metrics::counter!("runs", vec![named("type", name.into())]).increment(1);
+            let count = || metrics::counter!("runs", vec![user_label("type", name.into())]).increment(1);
             metrics::with_local_recorder(&recorder, count);
         }
         let page = recorder.handle().render();
