@@ -321,7 +321,8 @@ impl Copies {
             let files = self.check_newest_snapshot(shard).await;
             let log = self.repair_log(shard).await;
             let snapshot = if live.contains(&shard) { self.copy_snapshot(shard).await } else { Ok(()) };
-            files.and(snapshot).and(log)?;
+            let records = self.expect_manifests(shard).await;
+            files.and(snapshot).and(log).and(records)?;
             self.delete_incomplete_snapshots(shard).await
         });
         // Not `try_join_all`: an upload that is dropped leaves its parts in the bucket.

@@ -155,13 +155,14 @@ fn needed_despite_losses(cluster: &StoredCluster, oldest: i64) -> Vec<SnapshotNa
 }
 
 /// Returns the paths of the objects that precede the snapshot `kept`. In this order, an interrupted deletion leaves nothing that
-/// looks lost.
+/// looks lost, and at most one manifest without its record.
 fn unused(objects: &ShardObjects, kept: SnapshotName) -> Vec<String> {
-    let expected = objects.expected.range(..kept).map(SnapshotName::expected_path);
-    let snapshots = objects.snapshots.keys().filter(|snapshot| **snapshot < kept).map(SnapshotName::path);
+    let names = BTreeSet::from_iter(objects.snapshots.keys().chain(&objects.expected).filter(|name| **name < kept));
+    let record = |name: &SnapshotName| objects.expected.contains(name).then(|| name.expected_path());
+    let snapshots = names.into_iter().flat_map(|name| record(name).into_iter().chain([name.path()]));
     let log = objects.log.keys().filter(|segment| segment.last < kept.index).map(|segment| segment.path());
     let gaps = objects.gaps.iter().filter(|gap| gap.last <= kept.index).map(|gap| gap.path());
-    expected.chain(snapshots).chain(log).chain(gaps).collect()
+    snapshots.chain(log).chain(gaps).collect()
 }
 
 /// Returns the files that belong to no snapshot. Those written after `oldest` stay, because their manifest may come back. Any file

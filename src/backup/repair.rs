@@ -145,6 +145,25 @@ impl Copies {
         objects.log.keys().filter(|segment| segment.last > snapshot).copied().collect()
     }
 
+    /// Writes the records that reveal the loss of manifests, where they are missing. An unchecked manifest gets none, because it
+    /// shows that an old version is still in use, which would prune it without its record.
+    pub(super) async fn expect_manifests(&self, shard: usize) -> anyhow::Result<()> {
+        let unrecorded: Vec<_> = {
+            let objects = &self.known().stored.shards[shard];
+            let checked = objects.complete_snapshots().filter(|(_, manifest)| manifest.is_checked);
+            checked.map(|(name, _)| name).filter(|name| !objects.expected.contains(name)).collect()
+        };
+        for name in unrecorded {
+            self.write(shard, &name.expected_path(), Bytes::new()).await?;
+            // The listing may have met a pruning between the record and its manifest.
+            let path = format!("{}/{}", self.folder(shard), name.path());
+            if matches!(self.storage.read(&path).await, Ok(None)) {
+                self.delete(shard, &name.expected_path()).await?;
+            }
+        }
+        Ok(())
+    }
+
     /// Deletes the manifests of incomplete snapshots for which an older one can stand in. Any other shows that moments are lost, and
     /// brings them back if somebody has a copy of its files.
     pub(super) async fn delete_incomplete_snapshots(&self, shard: usize) -> anyhow::Result<()> {

@@ -58,8 +58,6 @@ impl Copies {
 
     /// Copies a snapshot, unless the storage has one that includes every change.
     pub(super) async fn copy_snapshot(&self, shard: usize) -> anyhow::Result<()> {
-        // An earlier copy may have been interrupted just after its manifest.
-        self.expect_newest_manifest(shard).await?;
         let (at_least, newest) = {
             let known = self.known();
             let objects = &known.stored.shards[shard];
@@ -79,24 +77,12 @@ impl Copies {
         replicas.sort_by_key(|replica| !replica.checks_snapshots);
         for mut replica in replicas {
             match self.copy_from(&mut replica, at_least).await {
-                Ok(()) => return self.expect_newest_manifest(shard).await,
+                Ok(()) => return Ok(()),
                 Err(Failure::Node(error)) => failures.push(self.source.failed(&replica, &error)),
                 Err(Failure::Storage(error)) => return Err(error),
             }
         }
         Err(Replica::all_failed(&failures))
-    }
-
-    /// Records only the newest manifest, because a pruning may be removing any other. An unchecked one is left out, because it shows
-    /// that an old version is still in use, which would prune it without its record.
-    async fn expect_newest_manifest(&self, shard: usize) -> anyhow::Result<()> {
-        let unrecorded = {
-            let objects = &self.known().stored.shards[shard];
-            let newest = objects.complete_snapshots().next_back().filter(|(_, manifest)| manifest.is_checked);
-            newest.map(|(name, _)| name).filter(|name| !objects.expected.contains(name))
-        };
-        let Some(name) = unrecorded else { return Ok(()) };
-        self.write(shard, &name.expected_path(), Bytes::new()).await
     }
 
     async fn copy_from(&self, replica: &mut Replica, at_least: u64) -> Result<(), Failure> {

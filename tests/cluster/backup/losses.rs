@@ -156,11 +156,11 @@ async fn deleted_manifests_are_reported_until_they_are_put_back_or_given_up() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_manifest_is_expected_after_an_interrupted_copy_and_until_it_is_pruned() {
+async fn a_manifest_is_expected_again_after_its_record_is_lost_and_until_it_is_pruned() {
     let site = copied().await;
     let top = entries(&site.storage()).remove(0);
     let names = |folder| Vec::from_iter(entries(&top.join(folder)).iter().map(|it| it.file_name().map(OsString::from)));
-    remove(&last(&top.join("expected/2")));
+    remove(&top.join("expected/2"));
     site.fill("later", 20).await;
     site.create();
     assert_eq!((names("expected/2").len(), names("expected/2")), (4, names("2/snapshots")));
