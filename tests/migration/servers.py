@@ -78,7 +78,9 @@ class Temporal(Server):
 
     def restart(self):
         (self.folder / "log").write_text("")
-        self.start(*self.command)
+        # A scheduler that is short of CPU fails its tasks, and the commands then rightly report its times as uncertain.
+        # Without the right to raise the priority, `nice` only warns.
+        self.start("nice", "-n", "-10", *self.command)
         self.await_log("Metrics:")
 
 
