@@ -199,8 +199,8 @@ impl Archiver {
         Ok(())
     }
 
-    /// Lists the backup storage again, and reports an error if the latest restorable moment has been lost. Returns when
-    /// the next listing is due.
+    /// Lists the backup storage again, reports an error if the latest restorable moment has been lost, and replaces lost
+    /// records of manifests. Returns when the next listing is due.
     async fn list_again(&self, copies: &Copies) -> anyhow::Result<Instant> {
         let (before, begun) = (copies.known().stored.latest(), Instant::now());
         copies.list_again().await?;
@@ -210,6 +210,10 @@ impl Archiver {
                 moment = format_time(lost),
                 "the backup has lost objects, and cannot restore its latest moment"
             );
+        }
+        let shards = copies.known().stored.shards.len();
+        for shard in 0..shards {
+            copies.expect_manifests(shard).await?;
         }
         Ok(Instant::now() + (self.settings.log_every * ROUNDS_PER_LISTING).max(begun.elapsed() * LISTING_PAUSE_FACTOR))
     }

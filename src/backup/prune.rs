@@ -75,7 +75,11 @@ pub(super) async fn with_checks(
         for path in &unused {
             cluster.shards[shard].files.remove(path);
             if !is_dry {
-                storage.delete(&format!("{}/{}", cluster.uuid, in_cluster(shard, path))).await?;
+                // A backup may have written a manifest's record again since it was deleted.
+                let record = path.strip_prefix("snapshots/").map(|name| format!("expected/{name}"));
+                for path in [path].into_iter().chain(&record) {
+                    storage.delete(&format!("{}/{}", cluster.uuid, in_cluster(shard, path))).await?;
+                }
             }
         }
         for kind in ["files", "log"].into_iter().filter(|_| !is_dry) {

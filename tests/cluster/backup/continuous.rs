@@ -182,6 +182,17 @@ async fn a_folder_that_is_replaced_within_a_round_is_listed_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_lost_record_of_a_manifest_is_written_again_without_a_snapshot() {
+    let site = site(|_| {}).await;
+    let records = entries(&site.storage()).remove(0).join("expected/1");
+    until("it is recorded", || records.exists() && !entries(&records).is_empty()).await;
+    let record = entries(&records).remove(0);
+    fs_err::remove_file(&record).expect("removed");
+    until("it is back", || record.exists()).await;
+    site.node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_snapshot_is_replaced_although_an_older_one_can_stand_in() {
     let site = site(|_| {}).await;
     site.fill("later", 3).await;
