@@ -17,7 +17,7 @@ use super::objects::{
     CLUSTER, Description, ENCRYPTED_FORMAT, Missing, PROGRESS, Progress, ShardObjects, SnapshotName, file_path,
     in_cluster,
 };
-use super::ranges::TimeRange;
+use super::ranges::{TimeRange, format_time};
 
 /// Maximum number of snapshot manifests that are read concurrently.
 const READS_MAX: usize = 16;
@@ -49,6 +49,7 @@ pub enum Problem {
     LostFile { shard: usize, snapshot: SnapshotName, path: String },
     LostEntries { shard: usize, entries: Missing },
     Damaged { shard: usize, path: String },
+    MissingMoments(TimeRange),
 }
 
 impl fmt::Display for Problem {
@@ -75,6 +76,9 @@ impl fmt::Display for Problem {
                 write!(f, "the log of shard {shard} has lost the entries {first} to {last}")
             }
             Self::Damaged { shard, path } => write!(f, "{shard}/{path} is damaged"),
+            Self::MissingMoments(TimeRange { from, until }) => {
+                write!(f, "the moments from {} to {} cannot be restored", format_time(*from), format_time(*until))
+            }
         }
     }
 }

@@ -190,9 +190,15 @@ impl SnapshotName {
         format!("snapshots/{:020}-{:020}", self.index, self.time)
     }
 
-    /// Returns the path of the record that reveals the loss of the manifest. It is written after the manifest, and deleted before it.
+    /// Returns the path of the record that reveals the loss of the manifest. It is written after the manifest.
     pub(super) fn expected_path(&self) -> String {
         format!("expected/{:020}-{:020}", self.index, self.time)
+    }
+
+    /// Returns the paths that remove the snapshot if they are deleted in this order. The record goes first, so that an interruption
+    /// leaves nothing that looks lost, and again at the end, because a backup may have written it meanwhile.
+    pub(super) fn deletions(&self) -> [String; 3] {
+        [self.expected_path(), self.path(), self.expected_path()]
     }
 
     /// Decodes this snapshot's manifest. Returns `None` if it is damaged or belongs to another index.
@@ -296,6 +302,11 @@ impl ShardObjects {
     pub fn complete_snapshots(&self) -> impl DoubleEndedIterator<Item = (SnapshotName, &SnapshotManifest)> {
         let readable = self.snapshots.iter().filter_map(|(name, manifest)| Some((*name, manifest.as_ref()?)));
         readable.filter(|(_, manifest)| manifest.files.iter().all(|file| self.has_file(file)))
+    }
+
+    /// Returns the number of manifests, files and log segments.
+    pub(super) fn count(&self) -> usize {
+        self.snapshots.len() + self.files.len() + self.log.len()
     }
 
     pub(super) fn bytes(&self) -> u64 {

@@ -13,6 +13,7 @@ use everstep_base::boxed;
 
 use super::checks::FileChecks;
 use super::objects::{CLUSTER, ShardObjects, SnapshotName, file_path, in_cluster};
+use super::ranges::ago;
 use super::{Problem, Storage, StoredCluster, TimeRange};
 
 /// Minimum age at which a file that no manifest refers to is deleted. A younger file may belong to a snapshot that is
@@ -57,7 +58,7 @@ pub(super) async fn with_checks(
     checks: &mut FileChecks,
     scratch: Option<&Path>,
 ) -> anyhow::Result<Pruned> {
-    let oldest = everstep_base::clock::now().saturating_sub(i64::try_from(keep.as_nanos()).unwrap_or(i64::MAX));
+    let oldest = ago(keep);
     let mut damaged = Vec::from_iter(cluster.problems().into_iter().next().filter(|_| cluster.lacks_latest_moment()));
     let Some(kept) = intact_snapshots_to_keep(storage, &mut cluster, oldest, (checks, scratch), &mut damaged).await?
     else {
@@ -67,20 +68,14 @@ pub(super) async fn with_checks(
     let oldest = if cluster.lacks_latest_moment() { BEFORE_ALL.time } else { oldest };
     let (bytes, mut objects) = (cluster.bytes(), 0);
     for (shard, kept) in kept.into_iter().enumerate() {
-        let folder = cluster.folder(shard);
-        let (mut unused, named) = (unused(&cluster.shards[shard], kept), named_files(&cluster.shards[shard]));
-        unused.iter().for_each(|path| cluster.shards[shard].remove(path));
-        unused.extend(unused_files(storage, &folder, &cluster.shards[shard], &named, oldest.min(kept.time)).await?);
-        objects += unused.len();
-        for path in &unused {
-            cluster.shards[shard].files.remove(path);
-            if !is_dry {
-                // A backup may have written a manifest's record again since it was deleted.
-                let record = path.strip_prefix("snapshots/").map(|name| format!("expected/{name}"));
-                for path in [path].into_iter().chain(&record) {
-                    storage.delete(&format!("{}/{}", cluster.uuid, in_cluster(shard, path))).await?;
-                }
-            }
+        let (folder, stored) = (cluster.folder(shard), &mut cluster.shards[shard]);
+        let (unused, named, before) = (unused(stored, kept), named_files(stored), stored.count());
+        unused.iter().for_each(|path| stored.remove(path));
+        let files = unused_files(storage, &folder, stored, &named, oldest.min(kept.time)).await?;
+        objects += before - stored.count() + files.len();
+        files.iter().for_each(|path| stored.remove(path));
+        for path in unused.iter().chain(&files).filter(|_| !is_dry) {
+            storage.delete(&format!("{}/{}", cluster.uuid, in_cluster(shard, path))).await?;
         }
         for kind in ["files", "log"].into_iter().filter(|_| !is_dry) {
             storage.raw().delete_unfinished(&format!("{folder}/{kind}"), UNUSED_FILES_KEPT)?;
@@ -162,8 +157,7 @@ fn needed_despite_losses(cluster: &StoredCluster, oldest: i64) -> Vec<SnapshotNa
 /// looks lost, and at most one manifest without its record.
 fn unused(objects: &ShardObjects, kept: SnapshotName) -> Vec<String> {
     let names = BTreeSet::from_iter(objects.snapshots.keys().chain(&objects.expected).filter(|name| **name < kept));
-    let record = |name: &SnapshotName| objects.expected.contains(name).then(|| name.expected_path());
-    let snapshots = names.into_iter().flat_map(|name| record(name).into_iter().chain([name.path()]));
+    let snapshots = names.into_iter().flat_map(SnapshotName::deletions);
     let log = objects.log.keys().filter(|segment| segment.last < kept.index).map(|segment| segment.path());
     let gaps = objects.gaps.iter().filter(|gap| gap.last <= kept.index).map(|gap| gap.path());
     snapshots.chain(log).chain(gaps).collect()

@@ -3,6 +3,8 @@
 //! A complete snapshot restores every moment from its own time to the end of the contiguous log that follows it. If
 //! that log reaches the last copied entry, the range extends to the idle time in `progress.json`.
 
+use std::time::Duration;
+
 use chrono::{DateTime, SecondsFormat};
 use statemachine::time::MILLISECOND;
 
@@ -34,6 +36,11 @@ impl TimeRange {
 /// Formats a time in nanoseconds since the epoch as RFC 3339, with millisecond precision.
 pub fn format_time(time: i64) -> String {
     DateTime::from_timestamp_nanos(time).to_rfc3339_opts(SecondsFormat::Millis, true)
+}
+
+/// Returns the beginning of a period that ends now.
+pub(super) fn ago(period: Duration) -> i64 {
+    everstep_base::clock::now().saturating_sub(i64::try_from(period.as_nanos()).unwrap_or(i64::MAX))
 }
 
 impl ShardObjects {
@@ -137,6 +144,14 @@ pub(super) fn intersect(one: &[TimeRange], other: &[TimeRange]) -> Vec<TimeRange
     merge(common.filter(|range| range.from <= range.until).collect())
 }
 
+/// Returns the times from `oldest` on that precede or separate the sorted `ranges`, or all until `now` if no range is that late.
+pub(super) fn missing_since(ranges: &[TimeRange], oldest: i64, now: i64) -> Vec<TimeRange> {
+    let late = Vec::from_iter(ranges.iter().filter(|range| range.until >= oldest));
+    let starts = std::iter::once(oldest).chain(late.iter().map(|range| range.until));
+    let ends = late.iter().map(|range| range.from).chain(late.is_empty().then_some(now));
+    starts.zip(ends).filter(|(from, until)| from < until).map(|(from, until)| TimeRange { from, until }).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -191,6 +206,16 @@ mod tests {
         let shard = ShardObjects::example(&[(10, 100)], &[(11, 20, 150), (15, 18, 140), (15, 30, 200), (31, 31, 210)]);
         assert_eq!(ranges(&shard), [(100, 210)]);
         assert_eq!(shard.log_after(10).iter().map(|segment| segment.last).collect::<Vec<_>>(), [20, 30, 31]);
+    }
+
+    #[test]
+    fn a_period_lacks_what_precedes_or_separates_its_ranges() {
+        let ranges = [TimeRange { from: 10, until: 20 }, TimeRange { from: 30, until: 40 }];
+        let missing = |oldest| Vec::from_iter(missing_since(&ranges, oldest, 50).iter().map(|it| (it.from, it.until)));
+        assert_eq!(
+            [5, 10, 25, 30, 40, 45].map(missing),
+            [vec![(5, 10), (20, 30)], vec![(20, 30)], vec![(25, 30)], vec![], vec![], vec![(45, 50)]]
+        );
     }
 
     #[test]

@@ -179,8 +179,9 @@ impl Copies {
                     path = snapshot.path(),
                     "removing a snapshot from the backup that has lost a part"
                 );
-                self.delete(shard, &snapshot.expected_path()).await?;
-                self.delete(shard, &snapshot.path()).await?;
+                for path in snapshot.deletions() {
+                    self.delete(shard, &path).await?;
+                }
             }
         }
         Ok(())

@@ -2,12 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use everstep_base::{blocking, boxed};
 
 use super::checks::{FileChecks, read_segment};
 use super::objects::{ShardObjects, SnapshotName};
+use super::ranges::{ago, missing_since};
 use super::rebuild::{in_scratch, rebuild};
 use super::{Problem, Storage, StoredCluster, unchecked};
 
@@ -25,6 +27,13 @@ impl Verified {
     /// Returns whether something can be restored, and nothing is lost.
     pub fn is_intact(&self) -> bool {
         self.problems.is_empty() && self.cluster.latest().is_some()
+    }
+
+    /// Counts it as a problem if any moment from `keep` ago to the latest one cannot be restored. Only this reveals a loss that
+    /// leaves no trace in the storage.
+    pub fn require_last(&mut self, keep: Duration) {
+        let missing = missing_since(&self.cluster.ranges(), ago(keep), everstep_base::clock::now());
+        self.problems.extend(missing.into_iter().map(Problem::MissingMoments));
     }
 }
 
@@ -46,17 +55,13 @@ pub async fn verify(storage: &Storage, mut cluster: StoredCluster, scratch: &Pat
     }
     for (shard, (objects, paths)) in cluster.shards.iter_mut().zip(damaged).enumerate() {
         for path in paths {
-            let before = object_count(objects);
+            let before = objects.count();
             objects.remove(&path);
-            problems.extend((object_count(objects) < before).then_some(Problem::Damaged { shard, path }));
+            problems.extend((objects.count() < before).then_some(Problem::Damaged { shard, path }));
         }
     }
     problems.extend(cluster.problems());
-    Ok(Verified { objects: cluster.shards.iter().map(object_count).sum(), cluster, problems })
-}
-
-fn object_count(objects: &ShardObjects) -> usize {
-    objects.snapshots.len() + objects.files.len() + objects.log.len()
+    Ok(Verified { objects: cluster.shards.iter().map(ShardObjects::count).sum(), cluster, problems })
 }
 
 async fn damaged_objects(storage: &Storage, folder: &str, objects: &ShardObjects) -> anyhow::Result<BTreeSet<String>> {

@@ -127,6 +127,10 @@ struct Verify {
     /// results.
     #[arg(long)]
     restore: bool,
+    /// Also fail unless every moment from this long ago to the latest one can be restored, such as 30d. This finds losses
+    /// that leave no trace in the storage.
+    #[arg(long, value_name = "TIME", value_parser = period)]
+    keep: Option<Duration>,
     #[command(flatten)]
     scratch: Scratch,
 }
@@ -311,7 +315,10 @@ impl Verify {
         let scratch = self.scratch.folder()?;
         let (mut text, mut results, mut failed) = (String::new(), Vec::new(), Vec::new());
         for cluster in clusters {
-            let verified = backup::verify(storage, cluster, &scratch).await?;
+            let mut verified = backup::verify(storage, cluster, &scratch).await?;
+            if let Some(keep) = self.keep {
+                verified.require_last(keep);
+            }
             let rehearsed = match self.restore && verified.cluster.latest().is_some() {
                 true => Some(backup::rehearse(storage, &verified.cluster, &scratch).await),
                 false => None,
@@ -321,6 +328,9 @@ impl Verify {
             }
             text += &report::verified_text(&verified, rehearsed.as_ref());
             results.push(report::verified_json(&verified, rehearsed.as_ref()));
+        }
+        if self.keep.is_none() {
+            text += "not checked: whether the backup should have more moments than these; --keep requires a period\n";
         }
         output.print(&text, &results.into())?;
         ensure!(failed.is_empty(), "the backup is damaged or incomplete: {}", failed.join(", "));

@@ -156,6 +156,27 @@ async fn deleted_manifests_are_reported_until_they_are_put_back_or_given_up() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_loss_without_a_trace_is_found_by_the_period_that_must_be_kept() {
+    let site = Site::start(|_| {}).await;
+    site.create();
+    let began = std::time::Instant::now();
+    let verify = || site.backup(&["verify", "--keep", &format!("{}ms", began.elapsed().as_millis())]);
+    site.fill("later", 20).await;
+    // The period begins as much later as the command takes, and must still begin before the second backup.
+    tokio::time::sleep(std::time::Duration::from_secs(5)).await;
+    site.create();
+    let whole = verify();
+    assert!(whole.is_ok && !whole.text.contains("not checked"), "{}", whole.text);
+
+    let top = entries(&site.storage()).remove(0);
+    ["2/snapshots", "expected/2"].iter().for_each(|folder| remove(&entries(&top.join(folder))[0]));
+    let (plain, kept) = (site.backup(&["verify"]), verify());
+    assert!(plain.is_ok && plain.text.contains("not checked"), "{}", plain.text);
+    assert!(!kept.is_ok && kept.text.contains("LOST: the moments from"), "{}", kept.text);
+    site.node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_manifest_is_expected_again_after_its_record_is_lost_and_until_it_is_pruned() {
     let site = copied().await;
     let top = entries(&site.storage()).remove(0);
