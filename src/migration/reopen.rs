@@ -10,7 +10,7 @@ use crate::owner::{
     CUT_KEY, KEY_PREFIX, SUCCESSOR_KEY, all_data, data, has_begun_elsewhere, is_cut_for, put_data, successor,
     while_successor,
 };
-use crate::schedules::{self, Paused, Wait};
+use crate::schedules::{self, CheckedBy, Paused, Wait};
 use crate::server::Server;
 use crate::turn::{self, Turn};
 use crate::{fence, late, uncertain};
@@ -123,7 +123,7 @@ async fn resume(source: &Server, outage: Option<Outage>, may_open_later: bool, w
             eprintln!("{UNRECORDED}");
         }
         // Nothing would tell a waiting command of a later `finish`.
-        schedules::resume_all(&open, ids, Wait::Briefly).await?.require_all()?;
+        schedules::resume_all(&open, ids, Wait::Briefly, CheckedBy::Operator).await?.require_all()?;
         return Ok(uncertain::require_no_new(source).await?);
     }
     let (turn, ids) = (Turn::take(&open).await?, schedules::ids(source).await);
@@ -132,7 +132,7 @@ async fn resume(source: &Server, outage: Option<Outage>, may_open_later: bool, w
     }
     let reopened = fence::reopen(&turn.server).await;
     let wait = if reopened.is_ok() && turn.is_recorded() { wait } else { Wait::Briefly };
-    let outcome = schedules::resume_all(&turn.server, ids?, wait).await?;
+    let outcome = schedules::resume_all(&turn.server, ids?, wait, CheckedBy::Operator).await?;
     reopened?;
     let paused = Paused::read(source).await?;
     if paused.is_partial {

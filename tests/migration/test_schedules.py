@@ -578,7 +578,7 @@ async def such_a_time_is_taken_after_the_workflow_of_a_later_trigger(case):
     await case.schedule.trigger()
     (triggered,) = await eventually(case.times)
     with Older(case.source) as relay:
-        await Commands(case.target, relay, case.namespace, TRUST).run(*UNDO, "--force")
+        await Commands(case.target, relay, case.namespace, TRUST).run(*UNDO, "--force", ACKNOWLEDGE)
     await case.client.get_workflow_handle(f"job-{triggered:%Y-%m-%dT%H:%M:%SZ}").terminate()
     await eventually(has_started)
 
@@ -984,7 +984,7 @@ async def a_failure_between_the_requests_of_undo_pauses_the_schedule(case):
 
 async def no_time_that_would_wait_is_deducted_from_a_limit(case, policy=BUFFER_ALL):
     await case.pause(flags=[LET_SKIP], policy=policy, limit=100, timeout=None)
-    await case.commands.run(*UNDO, LET_SKIP)
+    await case.commands.run(*UNDO, LET_SKIP, ACKNOWLEDGE)
     described = await case.schedule.describe()
     assert not described.schedule.state.paused
     assert described.info.num_actions + described.schedule.state.remaining_actions == 100
@@ -999,7 +999,7 @@ async def an_idle_schedule_with_a_limit_makes_up_for_its_first_time(case):
     await case.pause(flags=[LET_SKIP], policy=BUFFER_ALL, limit=100)
     assert "cannot be resumed without skipping" in await case.commands.run(*UNDO, code=1)
     assert (await case.state()).paused
-    await case.commands.run(*UNDO, LET_SKIP)
+    await case.commands.run(*UNDO, LET_SKIP, ACKNOWLEDGE)
     await case.schedule.pause()
     described = await case.schedule.describe()
     assert described.info.num_actions + described.schedule.state.remaining_actions == 100
@@ -1161,7 +1161,9 @@ async def verify_doubts_a_backfilled_time_that_starts_on_both_sides(case):
         return len(await case.times()) > 1
 
     await case.pause(policy=BUFFER_ALL, timeout=None)
-    await case.commands.run(*UNDO, "--force")
+    await asyncio.sleep(EVERY.total_seconds())
+    assert f"uncertain: {case.source.address} may have yet" in await case.commands.run(*UNDO, "--force", code=1)
+    await case.commands.run(*UNDO, "--force", ACKNOWLEDGE)
     await case.commands.run(*FINISH)
     (running,) = (await case.schedule.describe()).info.running_actions
     await case.client.get_workflow_handle(running.workflow_id).terminate()

@@ -44,7 +44,7 @@ pub use self::paused::Paused;
 use self::remaining::{all_times, before_delayed, overtaken_since, times};
 pub use self::remaining::{handled_until, remains_after};
 use self::requests::{Request, Requests};
-pub use self::resume_all::{Resumed, Wait, resume_all};
+pub use self::resume_all::{CheckedBy, Resumed, Wait, resume_all};
 pub use self::scheduler::{is_chasm, last_outcome};
 use self::timing::Timing;
 use super::server::{Failed, Server};

@@ -7,10 +7,11 @@ use anyhow::{anyhow, ensure};
 use futures::{StreamExt, TryStreamExt};
 
 use super::jitter::{self, Delayed};
+use super::missed::BACKFILL;
 use super::resume::resume;
 use super::{STEPS_MAX, backfill};
 use crate::server::{Failed, Server};
-use crate::{late, now, runs};
+use crate::{late, now, runs, uncertain};
 
 /// Maximum number of unchecked schedules that a command prints.
 const NAMED_MAX: usize = 20;
@@ -21,6 +22,14 @@ pub enum Wait {
     /// Workers may be waiting for the command's end, so it rather leaves the schedule paused.
     Briefly,
     UntilDue,
+}
+
+/// Who looks for repeated or skipped times of a backfill that outlasts the command.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum CheckedBy {
+    Verify,
+    /// The command fails until the operator has acknowledged that.
+    Operator,
 }
 
 #[must_use]
@@ -43,13 +52,18 @@ impl Resumed {
 }
 
 /// A schedule that needs the operator, or more time, does not keep the others paused.
-pub async fn resume_all(server: &Server, mut ids: Vec<String>, wait: Wait) -> anyhow::Result<Resumed> {
+pub async fn resume_all(
+    server: &Server,
+    mut ids: Vec<String>,
+    wait: Wait,
+    later: CheckedBy,
+) -> anyhow::Result<Resumed> {
     let (mut errors, mut delayed, mut announced) = (Vec::new(), Vec::<Delayed>::new(), 0);
     let mut attempts = BTreeMap::<String, usize>::new();
     while !ids.is_empty() {
-        for error in try_each(server, &std::mem::take(&mut ids), wait).await? {
+        for error in try_each(server, &std::mem::take(&mut ids), wait, later).await? {
             match error.downcast() {
-                Ok(later) => delayed.push(later),
+                Ok(schedule) => delayed.push(schedule),
                 Err(error) => errors.push(error.to_string()),
             }
         }
@@ -76,7 +90,7 @@ pub async fn resume_all(server: &Server, mut ids: Vec<String>, wait: Wait) -> an
 }
 
 /// Resumes each schedule, and then follows the backfills. Returns the errors that concern single schedules.
-async fn try_each(server: &Server, ids: &[String], wait: Wait) -> anyhow::Result<Vec<anyhow::Error>> {
+async fn try_each(server: &Server, ids: &[String], wait: Wait, later: CheckedBy) -> anyhow::Result<Vec<anyhow::Error>> {
     let mut errors = late::watch(server, for_each(ids, async |id| resume(server, id).await)).await?;
     let until = if wait == Wait::Briefly { now() + jitter::BRIEF } else { i64::MAX };
     let unchecked = RefCell::new(BTreeSet::new());
@@ -89,12 +103,17 @@ async fn try_each(server: &Server, ids: &[String], wait: Wait) -> anyhow::Result
     errors.extend(for_each(ids, follow).await?);
     let unchecked = unchecked.into_inner();
     if !unchecked.is_empty() {
-        eprintln!(
-            "not checked: {server} may have yet to start times of the pause for {} of the schedules, such as {:?}. If its \
-             scheduler fails meanwhile, it can repeat or skip one",
+        let finding = format!(
+            "{server} may have yet to start times of the pause for {} of the schedules, such as {:?}. If its scheduler fails \
+             meanwhile, it can repeat or skip one: afterwards, look for workflows that have run twice, and {BACKFILL}",
             unchecked.len(),
             Vec::from_iter(unchecked.iter().take(NAMED_MAX))
         );
+        // The times can wait for days, so an acknowledgement holds for the command that it is given to.
+        match later == CheckedBy::Verify || server.acknowledges_uncertain {
+            true => eprintln!("not checked: {finding}"),
+            false => uncertain::name(server, finding).await?,
+        }
     }
     Ok(errors)
 }

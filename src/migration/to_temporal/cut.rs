@@ -23,7 +23,7 @@ use super::{
 };
 use crate::progress::Progress;
 use crate::report::{GIVEN_UP, Problem, Report};
-use crate::schedules::{Pause, Resumed, Wait, given_up};
+use crate::schedules::{CheckedBy, Pause, Resumed, Wait, given_up};
 use crate::settings::{self, Names, refusal};
 use crate::to_everstep::SEALING_TIME;
 use crate::turn::Turn;
@@ -132,7 +132,8 @@ async fn resume_delayed(migration: &Migration, created: &Created) -> anyhow::Res
     let turn = Turn::take(&open).await?;
     late::require_none(&open).await?;
     turn.begin().await;
-    let resumed = schedules::resume_all(&turn.server, schedules::ids(source).await?, Wait::UntilDue).await;
+    let resumed =
+        schedules::resume_all(&turn.server, schedules::ids(source).await?, Wait::UntilDue, CheckedBy::Verify).await;
     let resumed = resumed.with_context(|| {
         format!(
             "schedules may still be paused: run `finish` again, or if you have deleted the source, `everstep import undo --force \
@@ -350,7 +351,7 @@ async fn export_queues_and_schedules(
         turn.begin().await;
         owner::put_data(&migration.target, LACKING_KEY, serde_json::to_string(&refused)?).await?;
     }
-    schedules::resume_all(&migration.target, created, Wait::Briefly).await
+    schedules::resume_all(&migration.target, created, Wait::Briefly, CheckedBy::Verify).await
 }
 
 /// Creates each schedule as a migration has paused it. Returns the ids of those that this or an earlier command has created,
