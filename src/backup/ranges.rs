@@ -144,11 +144,13 @@ pub(super) fn intersect(one: &[TimeRange], other: &[TimeRange]) -> Vec<TimeRange
     merge(common.filter(|range| range.from <= range.until).collect())
 }
 
-/// Returns the times from `oldest` on that precede or separate the sorted `ranges`, or all until `now` if no range is that late.
-pub(super) fn missing_since(ranges: &[TimeRange], oldest: i64, now: i64) -> Vec<TimeRange> {
+/// Returns the times from `oldest` on that precede or separate the sorted `ranges`. If these end before `recent`, it also returns
+/// the rest until `now`.
+pub(super) fn missing_since(ranges: &[TimeRange], oldest: i64, recent: i64, now: i64) -> Vec<TimeRange> {
     let late = Vec::from_iter(ranges.iter().filter(|range| range.until >= oldest));
+    let has_stopped = late.last().is_none_or(|range| range.until < recent);
     let starts = std::iter::once(oldest).chain(late.iter().map(|range| range.until));
-    let ends = late.iter().map(|range| range.from).chain(late.is_empty().then_some(now));
+    let ends = late.iter().map(|range| range.from).chain(has_stopped.then_some(now));
     starts.zip(ends).filter(|(from, until)| from < until).map(|(from, until)| TimeRange { from, until }).collect()
 }
 
@@ -209,13 +211,16 @@ mod tests {
     }
 
     #[test]
-    fn a_period_lacks_what_precedes_or_separates_its_ranges() {
+    fn a_period_lacks_what_precedes_or_separates_its_ranges_or_follows_a_stop() {
         let ranges = [TimeRange { from: 10, until: 20 }, TimeRange { from: 30, until: 40 }];
-        let missing = |oldest| Vec::from_iter(missing_since(&ranges, oldest, 50).iter().map(|it| (it.from, it.until)));
+        let missing = |oldest, recent| {
+            Vec::from_iter(missing_since(&ranges, oldest, recent, 50).iter().map(|it| (it.from, it.until)))
+        };
         assert_eq!(
-            [5, 10, 25, 30, 40, 45].map(missing),
+            [5, 10, 25, 30, 40, 45].map(|oldest| missing(oldest, 40)),
             [vec![(5, 10), (20, 30)], vec![(20, 30)], vec![(25, 30)], vec![], vec![], vec![(45, 50)]]
         );
+        assert_eq!(missing(30, 41), [(40, 50)]);
     }
 
     #[test]

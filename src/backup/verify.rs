@@ -13,6 +13,9 @@ use super::ranges::{ago, missing_since};
 use super::rebuild::{in_scratch, rebuild};
 use super::{Problem, Storage, StoredCluster, unchecked};
 
+/// A backup whose latest moment is older has stopped, or was set back.
+const LAG_MAX: Duration = Duration::from_hours(1);
+
 /// Result of reading a cluster's backup.
 #[derive(Debug, Clone)]
 pub struct Verified {
@@ -29,10 +32,10 @@ impl Verified {
         self.problems.is_empty() && self.cluster.latest().is_some()
     }
 
-    /// Counts it as a problem if any moment from `keep` ago to the latest one cannot be restored. Only this reveals a loss that
-    /// leaves no trace in the storage.
+    /// Counts it as a problem if a moment of the last `keep` cannot be restored, unless it may have yet to be copied. Only this
+    /// reveals a loss that leaves no trace in the storage.
     pub fn require_last(&mut self, keep: Duration) {
-        let missing = missing_since(&self.cluster.ranges(), ago(keep), everstep_base::clock::now());
+        let missing = missing_since(&self.cluster.ranges(), ago(keep), ago(LAG_MAX), ago(Duration::ZERO));
         self.problems.extend(missing.into_iter().map(Problem::MissingMoments));
     }
 }

@@ -127,8 +127,8 @@ struct Verify {
     /// results.
     #[arg(long)]
     restore: bool,
-    /// Also fail unless every moment from this long ago to the latest one can be restored, such as 30d. This finds losses
-    /// that leave no trace in the storage.
+    /// Also fail unless every moment from this long ago to the latest one can be restored, such as 30d, and the latest
+    /// is at most an hour old. This finds losses that leave no trace in the storage.
     #[arg(long, value_name = "TIME", value_parser = period)]
     keep: Option<Duration>,
     #[command(flatten)]
