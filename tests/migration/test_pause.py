@@ -197,7 +197,7 @@ async def a_refused_finish_leaves_a_buffer_of_one_movable(source, commands):
     schedule = await create_schedule(source, "one", Overlap.BUFFER_ONE, timedelta(seconds=15))
     await waits_for_the_worker(commands)
     await asyncio.sleep(15 - time.time() % 15 + 1)
-    await commands.run("import undo", "--yes")
+    await commands.run("import undo", "--yes", "--acknowledge-uncertain")
     await eventually(lambda: waiting(schedule))
     await commands.run("import check")
 

@@ -34,16 +34,26 @@ struct Backfills {
     has_failed: bool,
 }
 
-/// Waits for a schedule's backfills if their workflows may overlap, and names what a failure may have repeated or skipped. Returns
-/// whether nothing is left to check.
-pub async fn follow(server: &Server, id: &str, until: i64) -> anyhow::Result<bool> {
-    let Some(backfills) = name_failures(server, id).await? else { return Ok(describe(server, id).await?.is_none()) };
+/// How far a schedule's backfills have come.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Progress {
+    Ended,
+    Waiting,
+    /// The scheduler's history cannot be read, so there may be no backfill at all.
+    Unknown,
+}
+
+/// Waits for a schedule's backfills if their workflows may overlap, and names what a failure may have repeated or skipped.
+pub async fn follow(server: &Server, id: &str, until: i64) -> anyhow::Result<Progress> {
+    let Some(backfills) = name_failures(server, id).await? else {
+        return Ok(describe(server, id).await?.map_or(Progress::Ended, |_| Progress::Unknown));
+    };
     if backfills.times.is_empty() {
-        return Ok(true);
+        return Ok(Progress::Ended);
     }
     let (mut reached, mut reached_at) = (None, now());
     let have_ended = loop {
-        let Some(schedule) = describe(server, id).await? else { return Ok(true) };
+        let Some(schedule) = describe(server, id).await? else { return Ok(Progress::Ended) };
         let have_ended = backfills.have_ended(&schedule);
         if have_ended || !may_overlap(&schedule) {
             break have_ended;
@@ -57,7 +67,11 @@ pub async fn follow(server: &Server, id: &str, until: i64) -> anyhow::Result<boo
         }
         sleep(POLL_INTERVAL).await;
     };
-    Ok(name_failures(server, id).await?.is_some_and(|left| have_ended || left.times.is_empty()))
+    Ok(match name_failures(server, id).await? {
+        Some(left) if have_ended || left.times.is_empty() => Progress::Ended,
+        None if have_ended => Progress::Unknown,
+        _ => Progress::Waiting,
+    })
 }
 
 /// Like [`follow`], without waiting.

@@ -1,15 +1,16 @@
 //! Resumes the schedules of a namespace, each as soon as its jitter allows.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use anyhow::{anyhow, ensure};
 use futures::{StreamExt, TryStreamExt};
 
+use super::STEPS_MAX;
+use super::backfill::{self, Progress};
 use super::jitter::{self, Delayed};
 use super::missed::BACKFILL;
 use super::resume::resume;
-use super::{STEPS_MAX, backfill};
 use crate::server::{Failed, Server};
 use crate::{late, now, runs, uncertain};
 
@@ -27,8 +28,8 @@ pub enum Wait {
 /// Who looks for repeated or skipped times of a backfill that outlasts the command.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum CheckedBy {
-    Verify,
-    /// The command fails until the operator has acknowledged that.
+    LaterCommand,
+    /// The command waits for the backfills that it can, and fails for the others until the operator has acknowledged them.
     Operator,
 }
 
@@ -92,11 +93,13 @@ pub async fn resume_all(
 /// Resumes each schedule, and then follows the backfills. Returns the errors that concern single schedules.
 async fn try_each(server: &Server, ids: &[String], wait: Wait, later: CheckedBy) -> anyhow::Result<Vec<anyhow::Error>> {
     let mut errors = late::watch(server, for_each(ids, async |id| resume(server, id).await)).await?;
-    let until = if wait == Wait::Briefly { now() + jitter::BRIEF } else { i64::MAX };
-    let unchecked = RefCell::new(BTreeSet::new());
+    let until =
+        if (wait, later) == (Wait::Briefly, CheckedBy::LaterCommand) { now() + jitter::BRIEF } else { i64::MAX };
+    let unchecked = RefCell::new(BTreeMap::new());
     let follow = async |id: &str| {
-        if !backfill::follow(server, id, until).await? {
-            unchecked.borrow_mut().insert(id.to_owned());
+        let progress = backfill::follow(server, id, until).await?;
+        if progress != Progress::Ended {
+            unchecked.borrow_mut().insert(id.to_owned(), progress);
         }
         Ok(())
     };
@@ -107,12 +110,13 @@ async fn try_each(server: &Server, ids: &[String], wait: Wait, later: CheckedBy)
             "{server} may have yet to start times of the pause for {} of the schedules, such as {:?}. If its scheduler fails \
              meanwhile, it can repeat or skip one: afterwards, look for workflows that have run twice, and {BACKFILL}",
             unchecked.len(),
-            Vec::from_iter(unchecked.iter().take(NAMED_MAX))
+            Vec::from_iter(unchecked.keys().take(NAMED_MAX))
         );
+        let are_waiting = unchecked.values().any(|progress| *progress == Progress::Waiting);
         // The times can wait for days, so an acknowledgement holds for the command that it is given to.
-        match later == CheckedBy::Verify || server.acknowledges_uncertain {
-            true => eprintln!("not checked: {finding}"),
-            false => uncertain::name(server, finding).await?,
+        match are_waiting && later == CheckedBy::Operator && !server.acknowledges_uncertain {
+            true => uncertain::name(server, finding).await?,
+            false => eprintln!("not checked: {finding}"),
         }
     }
     Ok(errors)
