@@ -1579,7 +1579,7 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
 
     async def run_at_once():
         asyncio.get_running_loop().set_default_executor(concurrent.futures.ThreadPoolExecutor(32))
-        places = asyncio.Semaphore(28)
+        places = asyncio.Semaphore(20)
         async with asyncio.TaskGroup() as group:
             for source, cases in ((everstep, on_everstep), (temporal, on_temporal)):
                 for case in cases:
