@@ -104,13 +104,13 @@ impl Server {
 
     /// Starts the group of a shard on this node.
     pub(crate) async fn start_shard(self: &Arc<Self>, shard: u32) -> Result<Arc<Group>, OpenError> {
-        let group = self.groups.start_shard(shard).await?;
-        if self.directory.add(&group) {
+        let register = |group: &Arc<Group>| {
+            self.directory.add(group);
             self.tasks
                 .spawn("failed entries", decide_failed_entries(self.clone(), shard, group.failed_entries().watch()));
             self.tasks.spawn("announcements", announce(self.clone(), shard, group.leadership()));
-        }
-        Ok(group)
+        };
+        self.groups.start_shard(shard, &register).await
     }
 
     /// Returns whether this node has stored data that it has not opened yet, so that it may belong to a cluster.

@@ -1,14 +1,15 @@
 //! Tests clusters of several nodes in one process that communicate over real sockets.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use proto::Message;
 use statemachine::{Format, op};
 
-use super::test_kit::{Cluster, Node, SHARD, TEST_TIMEOUT, proposal};
-use super::{ChangeError, Command, ProposeError, RaftConfig, Work};
+use super::test_kit::{Cluster, Node, SHARD, TEST_TIMEOUT, proposal, until};
+use super::{ChangeError, Command, Group, ProposeError, RaftConfig, Work};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_nodes_agree_and_survive_their_leader() {
@@ -383,4 +384,25 @@ async fn log_from_before_a_restart_counts_towards_the_next_snapshot() {
         cluster.restart(1).await;
     }
     super::test_kit::until(|| cluster.nodes[&1].group.status().snapshot.is_some()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restarted_leader_is_announced_only_after_its_group_is_registered() {
+    let cluster = Cluster::start(1, RaftConfig::default()).await;
+    let Node { groups, sink, .. } = &cluster.nodes[&1];
+    let leaderships = || sink.terms.lock().iter().flatten().count();
+    groups.start_shard(SHARD + 1, &|_| {}).await.expect("the group starts");
+    groups.initialize(SHARD + 1, BTreeSet::from([1])).await.expect("the group is initialized");
+    until(|| leaderships() == 2).await;
+    groups.stop_shard(SHARD + 1).await;
+    let is_closed = async || groups.close_shard(SHARD + 1).await.expect("the stores close");
+    testkit::until("its stores are closed", TEST_TIMEOUT, is_closed).await;
+
+    let register = |group: &Arc<Group>| {
+        // The runtime's other threads go on while this one is off its core.
+        std::thread::sleep(Duration::from_millis(200));
+        assert_eq!(leaderships(), 2, "{:?}", group.status());
+    };
+    groups.start_shard(SHARD + 1, &register).await.expect("the group starts");
+    until(|| leaderships() == 3).await;
 }

@@ -51,7 +51,7 @@ pub async fn open(directory: &Path) -> Arc<Groups> {
     let groups = Groups::open(options, Arc::new(Alone), Arc::new(Alone)).await.expect("the stores open");
     super::test_kit::close_before_exit(groups.resources());
     for shard in SHARDS {
-        groups.start_shard(shard).await.expect("the group starts");
+        groups.start_shard(shard, &|_| {}).await.expect("the group starts");
         groups.initialize(shard, BTreeSet::from([1])).await.expect("the group is initialized");
     }
     groups

@@ -37,7 +37,7 @@ async fn a_failed_entry_holds_its_shard_and_no_other() {
     let cluster = Cluster::start(1, RaftConfig::default()).await;
     cluster.propose("one").await;
     let (groups, group) = (&cluster.nodes[&1].groups, &cluster.nodes[&1].group);
-    let other = groups.start_shard(1).await.expect("the group starts");
+    let other = groups.start_shard(1, &|_| {}).await.expect("the group starts");
     groups.initialize(1, BTreeSet::from([1])).await.expect("the group is initialized");
     let failed = poisoned(&cluster).await;
     assert_eq!((Some(failed.failure.index), failed.stage), (group.status().last_log, Stage::Failed));

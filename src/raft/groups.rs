@@ -63,6 +63,8 @@ pub struct Groups {
     _maintenance: DropGuard,
 }
 
+type Register<'a> = dyn Fn(&Arc<Group>) + Sync + 'a;
+
 /// The stores of one shard, as they are when it starts.
 struct Stores {
     log: Arc<ShardLog>,
@@ -168,8 +170,11 @@ impl Groups {
 
     /// Opens the shard's state store and starts its group, or returns the group if it is already running. Starting the
     /// first group makes this node accept peer RPCs, so the cluster's origin must be set by then.
+    ///
+    /// `register` gets a new group before the sink hears of its leadership. An only voter leads at once, and the work that the sink
+    /// then starts on other threads must find the group.
     #[boxed]
-    pub async fn start_shard(&self, shard: u32) -> Result<Arc<Group>, OpenError> {
+    pub async fn start_shard(&self, shard: u32, register: &Register<'_>) -> Result<Arc<Group>, OpenError> {
         let _starting = self.starting.lock().await;
         if let Some(group) = self.group(shard) {
             return Ok(group);
@@ -205,6 +210,7 @@ impl Groups {
             is_leader: is_leader.clone(),
             leadership: publish,
         };
+        let registered = CancellationToken::new();
         let group = Arc::new(Group {
             shard,
             node: self.identity.node,
@@ -236,7 +242,7 @@ impl Groups {
             outbound: Default::default(),
             transfers: Default::default(),
             recent_commits: Default::default(),
-            leadership_task: tokio::spawn(watcher.run()),
+            leadership_task: tokio::spawn(watcher.run(registered.clone().cancelled_owned())),
             opened_at: Instant::now(),
             last_contact: AtomicU64::new(0),
         });
@@ -244,6 +250,8 @@ impl Groups {
         tokio::spawn(waiting_leader::run(Arc::downgrade(&group), network, group.failed_entries.watch()));
         self.lock().insert(shard, group.clone());
         self.identity.open();
+        register(&group);
+        registered.cancel();
         Ok(group)
     }
 

@@ -23,8 +23,9 @@ pub struct LeadershipWatcher {
 }
 
 impl LeadershipWatcher {
-    /// Runs until the group ends.
-    pub async fn run(mut self) {
+    /// Runs from `start` until the group ends.
+    pub async fn run(mut self, start: impl Future) {
+        start.await;
         let mut metrics = self.raft.server_metrics();
         // The term in which this node was announced as the leader.
         let mut announced: Option<u64> = None;

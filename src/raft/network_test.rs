@@ -102,7 +102,7 @@ async fn every_rpc_must_name_a_started_shard() {
 async fn entries_of_another_shard_are_not_taken_for_those_of_the_stream() {
     let (cluster, mut client) = lone_and_empty().await;
     let node = &cluster.nodes[&2];
-    node.groups.start_shard(SHARD + 1).await.expect("the group starts");
+    node.groups.start_shard(SHARD + 1, &|_| {}).await.expect("the group starts");
     let requests = stream::iter([entry(SHARD, 0), entry(SHARD + 1, 1)]);
     let mut replies = client.append(request(requests, &RIGHT)).await.expect("it is admitted").into_inner();
     let first = replies.message().await.expect("it is taken").and_then(|reply| reply.result);
@@ -116,7 +116,7 @@ async fn entries_of_another_shard_are_not_taken_for_those_of_the_stream() {
 async fn streams_that_a_leader_leaves_open_do_not_keep_a_stopped_replica_open() {
     let (cluster, mut client) = lone_and_empty().await;
     let (groups, shard) = (&cluster.nodes[&2].groups, SHARD + 1);
-    let group = Arc::downgrade(&groups.start_shard(shard).await.expect("the group starts"));
+    let group = Arc::downgrade(&groups.start_shard(shard, &|_| {}).await.expect("the group starts"));
     let chunks = stream::iter([header(shard)]).chain(stream::pending());
     let mut sender = client.clone();
     let snapshot = tokio::spawn(async move { sender.install_snapshot(request(chunks, &RIGHT)).await });

@@ -293,7 +293,7 @@ impl Node {
         fs_err::create_dir_all(&options.data_dir).expect("a directory");
         let groups = Groups::open(options, sink.clone(), peers).await?;
         close_before_exit(groups.resources());
-        let group = groups.start_shard(SHARD).await?;
+        let group = groups.start_shard(SHARD, &|_| {}).await?;
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("an address").to_string();
         let stop = CancellationToken::new();

@@ -85,12 +85,12 @@ impl Directory {
         })
     }
 
-    /// Adds a group that was started on this node. Returns false if it was already there.
-    pub(crate) fn add(&self, group: &Arc<Group>) -> bool {
+    /// Adds a group that was started on this node.
+    pub(crate) fn add(&self, group: &Arc<Group>) {
         if group.shard() == SYSTEM_SHARD {
             self.system_reader.get_or_init(|| group.add_reader(None));
         }
-        self.groups.write().insert(group.shard(), Arc::downgrade(group)).is_none()
+        self.groups.write().insert(group.shard(), Arc::downgrade(group));
     }
 
     pub(crate) fn remove(&self, shard: u32) {

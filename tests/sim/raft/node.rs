@@ -57,7 +57,7 @@ pub async fn run(node: u64, settings: Arc<Settings>) -> turmoil::Result {
     };
     let groups = Groups::open(options, Arc::new(Sink { node }), Arc::new(Directory)).await?;
     for shard in 0..settings.shards {
-        groups.start_shard(shard).await?;
+        groups.start_shard(shard, &|_| {}).await?;
     }
     record::with(|record| record.running.insert(node, Arc::downgrade(&groups)));
     tokio::spawn(serve_peers(groups.clone()));
