@@ -114,6 +114,13 @@ class TimedOut(Relay):
         return GetWorkflowExecutionHistoryReverseResponse(history=failure).SerializeToString() + answer
 
 
+class WithoutHistory(Relay):
+    def relay(self, path, request, call):
+        if path.endswith("GetWorkflowExecutionHistoryReverse"):
+            call.abort(grpc.StatusCode.UNIMPLEMENTED, "unknown method")
+        return super().relay(path, request, call)
+
+
 class Slow(Relay):
     def __init__(self, temporal, method, delay):
         super().__init__(temporal)
@@ -216,6 +223,15 @@ async def a_failure_of_the_scheduler_during_the_backfill_is_named(case):
         commands = Commands(case.target, relay, case.namespace, TRUST)
         assert "may repeat or skip times" in await commands.run(*UNDO, code=1)
     await case.commands.run(*UNDO, "--force", ACKNOWLEDGE)
+
+
+async def so_is_a_backfill_that_undo_cannot_follow(case):
+    await case.pause()
+    with WithoutHistory(case.source) as relay:
+        commands = Commands(case.target, relay, case.namespace, TRUST)
+        assert re.search("uncertain: .* may have yet to start times of the pause", await commands.run(*UNDO, code=1))
+        await commands.run(*UNDO, "--force", ACKNOWLEDGE)
+    await case.assert_each_time_has_run_once()
 
 
 async def verify_names_such_a_failure_after_an_export(case):
@@ -1457,6 +1473,7 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         a_delayed_resumption_skips_no_time_with_jitter,
         a_long_pause_skips_no_time_with_jitter,
         a_failure_of_the_scheduler_during_the_backfill_is_named,
+        so_is_a_backfill_that_undo_cannot_follow,
         a_move_back_repeats_no_time_that_everstep_delays_more,
         a_further_move_repeats_no_time_that_everstep_delays_more,
         a_finish_that_is_given_up_does_not_wait_for_a_delayed_time,

@@ -36,7 +36,7 @@ struct Backfills {
 
 /// How far a schedule's backfills have come.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Progress {
+pub enum Stage {
     Ended,
     Waiting,
     /// The scheduler's history cannot be read, so there may be no backfill at all.
@@ -44,16 +44,16 @@ pub enum Progress {
 }
 
 /// Waits for a schedule's backfills if their workflows may overlap, and names what a failure may have repeated or skipped.
-pub async fn follow(server: &Server, id: &str, until: i64) -> anyhow::Result<Progress> {
+pub async fn follow(server: &Server, id: &str, until: i64) -> anyhow::Result<Stage> {
     let Some(backfills) = name_failures(server, id).await? else {
-        return Ok(describe(server, id).await?.map_or(Progress::Ended, |_| Progress::Unknown));
+        return Ok(describe(server, id).await?.map_or(Stage::Ended, |_| Stage::Unknown));
     };
     if backfills.times.is_empty() {
-        return Ok(Progress::Ended);
+        return Ok(Stage::Ended);
     }
     let (mut reached, mut reached_at) = (None, now());
     let have_ended = loop {
-        let Some(schedule) = describe(server, id).await? else { return Ok(Progress::Ended) };
+        let Some(schedule) = describe(server, id).await? else { return Ok(Stage::Ended) };
         let have_ended = backfills.have_ended(&schedule);
         if have_ended || !may_overlap(&schedule) {
             break have_ended;
@@ -68,9 +68,9 @@ pub async fn follow(server: &Server, id: &str, until: i64) -> anyhow::Result<Pro
         sleep(POLL_INTERVAL).await;
     };
     Ok(match name_failures(server, id).await? {
-        Some(left) if have_ended || left.times.is_empty() => Progress::Ended,
-        None if have_ended => Progress::Unknown,
-        _ => Progress::Waiting,
+        Some(left) if have_ended || left.times.is_empty() => Stage::Ended,
+        None if have_ended => Stage::Unknown,
+        _ => Stage::Waiting,
     })
 }
 

@@ -28,14 +28,17 @@ use crate::{now, rfc3339, uncertain};
 /// Maximum attempts to lower the limit of a running schedule. None succeeds if a request takes longer than its interval.
 const DEDUCTIONS_MAX: usize = 8;
 
-pub(super) async fn resume(server: &Server, id: &str) -> anyhow::Result<()> {
+/// Returns whether a migration had paused the schedule, or begun to resume it.
+pub(super) async fn resume(server: &Server, id: &str) -> anyhow::Result<bool> {
     if server.has(Rule::SuspendedSchedules) {
         // A pause that the command of 0.3.0 has left is no suspension, and goes on below.
         server.find(ResumeScheduleRequest { namespace: server.namespace.clone(), schedule_id: id.into() }).await?;
     } else {
         between_times().await;
     }
-    let Some(mut found) = outdated_note::remove(server, id, describe(server, id).await?).await? else { return Ok(()) };
+    let Some(mut found) = outdated_note::remove(server, id, describe(server, id).await?).await? else {
+        return Ok(false);
+    };
     match jitter::await_gap(server, id, &found).await {
         Err(delayed) if delayed.is::<Delayed>() => return catch_up(server, id, found).await.and(Err(delayed)),
         Ok(true) => found = describe(server, id).await?.unwrap_or(found),
@@ -61,7 +64,7 @@ pub(super) async fn resume(server: &Server, id: &str) -> anyhow::Result<()> {
     // In Temporal 1.31, that scheduler takes no time after an unpause until it is updated.
     let (mut updated, mut needs_update, mut deductions) = (None, is_chasm, 0);
     for _ in 0..STEPS_MAX {
-        let Some(schedule) = outdated_note::remove(server, id, latest).await? else { return Ok(()) };
+        let Some(schedule) = outdated_note::remove(server, id, latest).await? else { return Ok(had_note) };
         // The CHASM scheduler takes every patch for an update.
         let earlier = updated.replace(schedule.info().update_time);
         name_crossed_update(server, id, &schedule, earlier.is_some() && earlier != updated && !is_chasm).await?;

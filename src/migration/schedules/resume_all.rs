@@ -1,13 +1,13 @@
 //! Resumes the schedules of a namespace, each as soon as its jitter allows.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{anyhow, ensure};
 use futures::{StreamExt, TryStreamExt};
 
 use super::STEPS_MAX;
-use super::backfill::{self, Progress};
+use super::backfill::{self, Stage};
 use super::jitter::{self, Delayed};
 use super::missed::BACKFILL;
 use super::resume::resume;
@@ -17,7 +17,7 @@ use crate::{late, now, runs, uncertain};
 /// Maximum number of unchecked schedules that a command prints.
 const NAMED_MAX: usize = 20;
 
-/// How long a command waits for a time that jitter delays, and for a backfill.
+/// How long a command waits for a time that jitter delays, and for a backfill that a later command checks.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Wait {
     /// Workers may be waiting for the command's end, so it rather leaves the schedule paused.
@@ -92,14 +92,21 @@ pub async fn resume_all(
 
 /// Resumes each schedule, and then follows the backfills. Returns the errors that concern single schedules.
 async fn try_each(server: &Server, ids: &[String], wait: Wait, later: CheckedBy) -> anyhow::Result<Vec<anyhow::Error>> {
-    let mut errors = late::watch(server, for_each(ids, async |id| resume(server, id).await)).await?;
+    let were_paused = RefCell::new(BTreeSet::new());
+    let resume = async |id: &str| {
+        if resume(server, id).await? {
+            were_paused.borrow_mut().insert(id.to_owned());
+        }
+        Ok(())
+    };
+    let mut errors = late::watch(server, for_each(ids, resume)).await?;
     let until =
         if (wait, later) == (Wait::Briefly, CheckedBy::LaterCommand) { now() + jitter::BRIEF } else { i64::MAX };
     let unchecked = RefCell::new(BTreeMap::new());
     let follow = async |id: &str| {
-        let progress = backfill::follow(server, id, until).await?;
-        if progress != Progress::Ended {
-            unchecked.borrow_mut().insert(id.to_owned(), progress);
+        let stage = backfill::follow(server, id, until).await?;
+        if stage != Stage::Ended {
+            unchecked.borrow_mut().insert(id.to_owned(), stage);
         }
         Ok(())
     };
@@ -112,9 +119,10 @@ async fn try_each(server: &Server, ids: &[String], wait: Wait, later: CheckedBy)
             unchecked.len(),
             Vec::from_iter(unchecked.keys().take(NAMED_MAX))
         );
-        let are_waiting = unchecked.values().any(|progress| *progress == Progress::Waiting);
+        let may_be_waiting = server.was_interrupted()
+            || unchecked.iter().any(|(id, stage)| *stage == Stage::Waiting || were_paused.borrow().contains(id));
         // The times can wait for days, so an acknowledgement holds for the command that it is given to.
-        match are_waiting && later == CheckedBy::Operator && !server.acknowledges_uncertain {
+        match may_be_waiting && later == CheckedBy::Operator && !server.acknowledges_uncertain {
             true => uncertain::name(server, finding).await?,
             false => eprintln!("not checked: {finding}"),
         }
