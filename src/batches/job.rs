@@ -13,6 +13,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use everstep_base::rate_limit::Pacer;
+use everstep_base::telemetry::tasks;
 use everstep_cluster::Target;
 use futures::future::{BoxFuture, FutureExt};
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -342,6 +343,5 @@ impl Batches {
 /// Adds to the namespace's metric for processed or failed targets.
 fn count(name: &'static str, start: &Start, more: u64) {
     let namespace = start.namespace.as_ref().map(|metadata| metadata.name.clone()).unwrap_or_default();
-    metrics::counter!(name, "operation" => "Batcher", "service_name" => "worker", "namespace" => namespace)
-        .increment(more);
+    metrics::counter!(name, tasks::labels("worker", "Batcher", namespace)).increment(more);
 }

@@ -138,7 +138,7 @@ fn add_holders(rows: &dyn Kv, system: &dyn Kv, held: &mut BTreeMap<Queue, u64>) 
 
 fn labels((namespace, queue, kind): &Queue) -> [metrics::Label; 4] {
     [
-        metrics::Label::new("namespace", namespace.clone()),
+        tasks::user_label("namespace", namespace.clone()),
         tasks::user_label("taskqueue", queue.clone()),
         metrics::Label::from_static_parts("task_type", kind),
         metrics::Label::from_static_parts("service_name", "matching"),

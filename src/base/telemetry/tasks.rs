@@ -52,16 +52,18 @@ impl Named {
 
 /// Returns a label whose value a user has chosen. The exporter takes two backslashes for an escaped one, so that different
 /// names would share a series.
-pub fn user_label(key: &'static str, name: String) -> Label {
-    Label::new(key, if name.contains('\\') { name.replace('\\', r"\\") } else { name })
+pub fn user_label(key: &'static str, name: impl Into<metrics::SharedString>) -> Label {
+    let name = name.into();
+    Label::new(key, if name.contains('\\') { name.replace('\\', r"\\").into() } else { name })
 }
 
-fn labels(service: &'static str, operation: &'static str, namespace: String) -> Vec<Label> {
+/// Returns the labels that all series of a namespace have.
+pub fn labels(service: &'static str, operation: &'static str, namespace: String) -> Vec<Label> {
     let mut labels = Vec::with_capacity(7);
     labels.extend([
         Label::from_static_parts("operation", operation),
         Label::from_static_parts("service_name", service),
-        Label::new("namespace", namespace),
+        user_label("namespace", namespace),
     ]);
     labels
 }
@@ -247,13 +249,18 @@ mod tests {
     fn backslashes_in_names_reach_prometheus() {
         let recorder = metrics_exporter_prometheus::PrometheusBuilder::new().build_recorder();
         for name in [r"a\b", r"a\\b", r#"a\""#] {
-            let count = || metrics::counter!("runs", vec![user_label("type", name.into())]).increment(1);
+            let count = || metrics::counter!("runs", vec![user_label("type", name)]).increment(1);
             metrics::with_local_recorder(&recorder, count);
         }
         let page = recorder.handle().render();
         for escaped in [r"a\\b", r"a\\\\b", r#"a\\\""#] {
             assert!(page.contains(&format!("runs{{type=\"{escaped}\"}} 1")), "{page}");
         }
+    }
+
+    #[test]
+    fn a_namespace_keeps_its_backslashes() {
+        assert_eq!(labels("history", RUN, r"a\b".into())[2].value(), r"a\\b");
     }
 
     #[test]
