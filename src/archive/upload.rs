@@ -94,7 +94,7 @@ impl Archive {
 
     /// Uploads files until no run is due, for each namespace in turn. Returns when the next run will be due.
     async fn pass(&self, health: &Health<'_>, begun: i64, flushed_at: i64) -> Result<i64, ArchiveError> {
-        let delay = i64::try_from(self.delay.as_nanos()).unwrap_or(i64::MAX);
+        let delay = everstep_base::clock::nanos(self.delay);
         let due = |key: &WaitingKey| key.close_time.saturating_add(delay);
         let mut waiting = VecDeque::from(self.read(health.shard, |rows, _| WaitingKey::oldest(rows)).await?);
         let (mut next, mut failure) = (begun.saturating_add(delay), None);

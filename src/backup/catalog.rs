@@ -5,6 +5,7 @@
 //! finds missing objects but not corrupt contents; `verify` finds those.
 
 use std::fmt;
+use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use everstep_base::boxed;
@@ -17,7 +18,7 @@ use super::objects::{
     CLUSTER, Description, ENCRYPTED_FORMAT, Missing, PROGRESS, Progress, ShardObjects, SnapshotName, file_path,
     in_cluster,
 };
-use super::ranges::{TimeRange, format_time};
+use super::ranges::{TimeRange, ago, format_time, missing};
 
 /// Maximum number of snapshot manifests that are read concurrently.
 const READS_MAX: usize = 16;
@@ -159,9 +160,12 @@ impl StoredCluster {
     /// Returns the time ranges that cannot be restored, between the first restorable moment and the end of the backup.
     pub fn gaps(&self) -> Vec<TimeRange> {
         let ranges = self.ranges();
-        let ends = ranges.iter().skip(1).map(|range| range.from).chain(self.copied_until());
-        let gaps = ranges.iter().zip(ends).map(|(range, until)| TimeRange { from: range.until, until });
-        gaps.filter(|gap| gap.from < gap.until).collect()
+        ranges.first().map(|first| missing(&ranges, first.from, self.copied_until())).unwrap_or_default()
+    }
+
+    /// Returns whether the latest moment is at most an hour old. Otherwise the backup has stopped, or was set back.
+    pub fn is_recent(&self) -> bool {
+        self.latest() >= Some(ago(Duration::from_hours(1)))
     }
 
     /// Returns the losses that object names, sizes and manifests reveal, without reading files or log segments.

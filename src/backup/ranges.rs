@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use chrono::{DateTime, SecondsFormat};
+use everstep_base::clock;
 use statemachine::time::MILLISECOND;
 
 use super::objects::{LogName, Missing, ShardObjects, SnapshotName};
@@ -40,7 +41,7 @@ pub fn format_time(time: i64) -> String {
 
 /// Returns the beginning of a period that ends now.
 pub(super) fn ago(period: Duration) -> i64 {
-    everstep_base::clock::now().saturating_sub(i64::try_from(period.as_nanos()).unwrap_or(i64::MAX))
+    clock::now().saturating_sub(clock::nanos(period))
 }
 
 impl ShardObjects {
@@ -144,13 +145,11 @@ pub(super) fn intersect(one: &[TimeRange], other: &[TimeRange]) -> Vec<TimeRange
     merge(common.filter(|range| range.from <= range.until).collect())
 }
 
-/// Returns the times from `oldest` on that precede or separate the sorted `ranges`. If these end before `recent`, it also returns
-/// the rest until `now`.
-pub(super) fn missing_since(ranges: &[TimeRange], oldest: i64, recent: i64, now: i64) -> Vec<TimeRange> {
+/// Returns the times from `oldest` on that precede or separate the sorted `ranges`, or follow them until `end`.
+pub(super) fn missing(ranges: &[TimeRange], oldest: i64, end: Option<i64>) -> Vec<TimeRange> {
     let late = Vec::from_iter(ranges.iter().filter(|range| range.until >= oldest));
-    let has_stopped = late.last().is_none_or(|range| range.until < recent);
     let starts = std::iter::once(oldest).chain(late.iter().map(|range| range.until));
-    let ends = late.iter().map(|range| range.from).chain(has_stopped.then_some(now));
+    let ends = late.iter().map(|range| range.from).chain(end);
     starts.zip(ends).filter(|(from, until)| from < until).map(|(from, until)| TimeRange { from, until }).collect()
 }
 
@@ -211,16 +210,14 @@ mod tests {
     }
 
     #[test]
-    fn a_period_lacks_what_precedes_or_separates_its_ranges_or_follows_a_stop() {
+    fn a_period_lacks_what_precedes_or_separates_its_ranges_or_follows_them() {
         let ranges = [TimeRange { from: 10, until: 20 }, TimeRange { from: 30, until: 40 }];
-        let missing = |oldest, recent| {
-            Vec::from_iter(missing_since(&ranges, oldest, recent, 50).iter().map(|it| (it.from, it.until)))
-        };
+        let missing = |oldest, end| Vec::from_iter(missing(&ranges, oldest, end).iter().map(|it| (it.from, it.until)));
         assert_eq!(
-            [5, 10, 25, 30, 40, 45].map(|oldest| missing(oldest, 40)),
-            [vec![(5, 10), (20, 30)], vec![(20, 30)], vec![(25, 30)], vec![], vec![], vec![(45, 50)]]
+            [5, 10, 25, 30, 40].map(|oldest| missing(oldest, None)),
+            [vec![(5, 10), (20, 30)], vec![(20, 30)], vec![(25, 30)], vec![], vec![]]
         );
-        assert_eq!(missing(30, 41), [(40, 50)]);
+        assert_eq!([30, 45].map(|oldest| missing(oldest, Some(50))), [[(40, 50)], [(45, 50)]]);
     }
 
     #[test]

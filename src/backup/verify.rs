@@ -5,16 +5,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use everstep_base::{blocking, boxed};
+use everstep_base::{blocking, boxed, clock};
 
 use super::checks::{FileChecks, read_segment};
 use super::objects::{ShardObjects, SnapshotName};
-use super::ranges::{ago, missing_since};
+use super::ranges::{ago, missing};
 use super::rebuild::{in_scratch, rebuild};
 use super::{Problem, Storage, StoredCluster, unchecked};
-
-/// A backup whose latest moment is older has stopped, or was set back.
-const LAG_MAX: Duration = Duration::from_hours(1);
 
 /// Result of reading a cluster's backup.
 #[derive(Debug, Clone)]
@@ -35,7 +32,9 @@ impl Verified {
     /// Counts it as a problem if a moment of the last `keep` cannot be restored, unless it may have yet to be copied. Only this
     /// reveals a loss that leaves no trace in the storage.
     pub fn require_last(&mut self, keep: Duration) {
-        let missing = missing_since(&self.cluster.ranges(), ago(keep), ago(LAG_MAX), ago(Duration::ZERO));
+        let oldest = ago(keep);
+        let has_stopped = !self.cluster.is_recent() || self.cluster.latest() < Some(oldest);
+        let missing = missing(&self.cluster.ranges(), oldest, has_stopped.then(clock::now));
         self.problems.extend(missing.into_iter().map(Problem::MissingMoments));
     }
 }

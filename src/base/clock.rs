@@ -96,7 +96,8 @@ pub fn wall() -> i64 {
     }
 }
 
-fn nanos(duration: Duration) -> i64 {
+/// Converts a duration to nanoseconds, saturating at the 64-bit limit (292 years).
+pub fn nanos(duration: Duration) -> i64 {
     i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX)
 }
 

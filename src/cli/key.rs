@@ -71,7 +71,7 @@ pub(super) async fn run(args: Args) -> anyhow::Result<()> {
                 name,
                 hash: key.hash().into(),
                 permissions: permissions.iter().map(ToString::to_string).collect(),
-                expires: expires.map_or(0, |time| now.saturating_add(time.as_nanos().try_into().unwrap_or(i64::MAX))),
+                expires: expires.map_or(0, |time| now.saturating_add(everstep_base::clock::nanos(time))),
                 ..Default::default()
             };
             let mut node = nodes.any().await?;

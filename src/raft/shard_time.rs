@@ -49,7 +49,7 @@ impl Known {
         }
         let passed: Duration = at.saturating_duration_since(self.at);
         let passed = passed - passed / SLOWER_BY;
-        self.time.saturating_add(i64::try_from(passed.as_nanos()).unwrap_or(i64::MAX))
+        self.time.saturating_add(everstep_base::clock::nanos(passed))
     }
 }
 

@@ -1,5 +1,6 @@
 //! Checks the settings of a namespace.
 
+use everstep_base::clock::nanos;
 use everstep_base::config::Limits;
 use prost_types::Duration;
 use proto::temporal::api::enums::v1::{NamespaceState, ReplicationState};
@@ -9,8 +10,7 @@ use statemachine::time::nanos_or_zero;
 use super::{Checked, refuse};
 
 pub fn retention(sent: Option<&Duration>, limits: &Limits) -> Checked {
-    let least = i64::try_from(limits.retention_min.as_nanos()).unwrap_or(i64::MAX);
-    if nanos_or_zero(sent) < least {
+    if nanos_or_zero(sent) < nanos(limits.retention_min) {
         return Err(refuse("A valid retention period is not set on request."));
     }
     Ok(())

@@ -6,6 +6,7 @@ use std::time::Duration;
 use statemachine::limits::{Limits as CoreLimits, WORKFLOW_ID_BYTES_MAX};
 
 use super::{Defaults, Features};
+use crate::clock::nanos;
 
 /// The largest factor by which raised limits multiply a log entry's work and memory budget. A limit of 0 (unlimited)
 /// gives this factor.
@@ -154,10 +155,6 @@ impl Limits {
 
 fn core() -> CoreLimits {
     CoreLimits::default()
-}
-
-fn nanos(duration: Duration) -> i64 {
-    i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX)
 }
 
 #[cfg(test)]

@@ -22,7 +22,6 @@ use super::nodes::Nodes;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 const RATE_MIN: u64 = 1 << 10;
-const RECENT: i64 = 3600 * statemachine::time::SECOND;
 
 #[derive(clap::Args)]
 pub(super) struct Args {
@@ -435,9 +434,11 @@ impl Delete {
     async fn run(self, storage: &Storage, output: Output) -> anyhow::Result<()> {
         let cluster = backup::select(storage, Some(&self.cluster.to_string())).await?;
         let (name, megabytes, ranges) = (&cluster.cluster_id, cluster.bytes() / 1_000_000, cluster.ranges());
-        let is_recent = cluster.latest().is_some_and(|latest| everstep_base::clock::now() - latest < RECENT);
-        let warning =
-            if is_recent { "It was written in the last hour: its cluster may still be running.\n" } else { "" };
+        let warning = if cluster.is_recent() {
+            "It was written in the last hour: its cluster may still be running.\n"
+        } else {
+            ""
+        };
         self.confirm.ask(&format!(
             "The whole backup of `{name}` ({megabytes} MB) will be removed.\n{}{warning}",
             report::ranges_text(&ranges)

@@ -89,7 +89,7 @@ pub(crate) fn newest_of_all(status: &ClusterStatusResponse) -> Result<Format, St
 }
 
 fn has_run_long_enough(status: &ClusterStatusResponse, now: i64) -> bool {
-    let since = i64::try_from(SWITCH_DELAY.as_nanos()).unwrap_or(i64::MAX);
+    let since = everstep_base::clock::nanos(SWITCH_DELAY);
     status.nodes.iter().all(|node| now.saturating_sub(node.started) >= since)
 }
 

@@ -252,7 +252,7 @@ pub(super) async fn deletion(
     let queues = queues_of(&frontend.router.read(Target::System, deadline).await?, namespace_id, &version)?;
     let queues: Vec<_> = queues.iter().map(|queue| queue.for_version(Some(&version))).collect();
     let last_poll = frontend.matching.last_poll(&queues).await;
-    let since = now().saturating_sub(frontend.config.deployments.poller_ttl.as_nanos() as i64);
+    let since = now().saturating_sub(everstep_base::clock::nanos(frontend.config.deployments.poller_ttl));
     let has_pinned_workflows =
         has_pinned_workflows(&frontend.router, namespace_id, &version, Consistency::Linearizable, deadline).await?;
     let has_pollers = last_poll.time > Some(since);
