@@ -8,17 +8,17 @@ import pathlib
 import random
 import re
 import signal
-import socket
 import subprocess
 import sys
 import time
 import traceback
 import uuid
-from collections.abc import Awaitable, Iterator, Sequence
+from collections.abc import Awaitable, Sequence
 from datetime import timedelta
 from typing import Any
 
 from everstep_cluster import await_serving
+from processes import free_port
 from signal_writer import Writer
 from temporalio import activity, workflow
 from temporalio.client import Client, WorkflowHandle
@@ -71,26 +71,14 @@ class Steps:
 StepsHandle = WorkflowHandle[Any, int]
 
 
-def free_addresses() -> Iterator[str]:
-    """Yields ports below the ephemeral range, which no outgoing connection takes while a node restarts."""
-    for port in random.sample(range(20000, 32000), 1000):
-        with socket.socket() as probe:
-            try:
-                probe.bind(("127.0.0.1", port))
-            except OSError:
-                continue
-        yield f"127.0.0.1:{port}"
-
-
 class Cluster:
     """Three `everstep server` processes, each with its own program."""
 
     def __init__(self, folder: pathlib.Path) -> None:
         self.folder = folder
         folder.mkdir()
-        addresses = free_addresses()
-        self.api = {node: next(addresses) for node in NODES}
-        self.peer = {node: next(addresses) for node in NODES}
+        self.api = {node: f"127.0.0.1:{free_port()}" for node in NODES}
+        self.peer = {node: f"127.0.0.1:{free_port()}" for node in NODES}
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
         self.programs: dict[int, str] = {}
         peers = ", ".join(f'{{ id = {node}, address = "{address}" }}' for node, address in self.peer.items())

@@ -260,7 +260,7 @@ mod tests {
 
     #[test]
     fn a_namespace_keeps_its_backslashes() {
-        assert_eq!(labels("history", RUN, r"a\b".into())[2].value(), r"a\\b");
+        assert_eq!(labels("history", "Run", r"a\b".into())[2].value(), r"a\\b");
     }
 
     #[test]
