@@ -113,8 +113,7 @@ pub async fn reopen_by_force(source: &Server) -> anyhow::Result<()> {
 /// the request for that.
 async fn resume(source: &Server, outage: Option<Outage>, may_open_later: bool, wait: Wait) -> anyhow::Result<()> {
     let (open, since) = (while_successor(source, [None]), source.time());
-    // Only a `finish` that gives up is brief, and another `finish` or an `undo` follows it.
-    let later = if wait == Wait::Briefly { CheckedBy::LaterCommand } else { CheckedBy::Operator };
+    let without_jitter = if wait == Wait::Briefly { wait } else { Wait::ForBackfills };
     if !source.is_everstep() && !all_data(source).await?.keys().any(|key| key.starts_with(KEY_PREFIX)) {
         // No `finish` has written to this namespace's data, or may.
         let ids = schedules::ids(source).await?;
@@ -125,7 +124,7 @@ async fn resume(source: &Server, outage: Option<Outage>, may_open_later: bool, w
             eprintln!("{UNRECORDED}");
         }
         // Nothing would tell a waiting command of a later `finish`.
-        schedules::resume_all(&open, ids, Wait::Briefly, later).await?.require_all()?;
+        schedules::resume_all(&open, ids, without_jitter, CheckedBy::Operator).await?.require_all()?;
         return Ok(uncertain::require_no_new(source).await?);
     }
     let (turn, ids) = (Turn::take(&open).await?, schedules::ids(source).await);
@@ -133,8 +132,8 @@ async fn resume(source: &Server, outage: Option<Outage>, may_open_later: bool, w
         turn.begin().await;
     }
     let reopened = fence::reopen(&turn.server).await;
-    let wait = if reopened.is_ok() && turn.is_recorded() { wait } else { Wait::Briefly };
-    let outcome = schedules::resume_all(&turn.server, ids?, wait, later).await?;
+    let wait = if reopened.is_ok() && turn.is_recorded() { wait } else { without_jitter };
+    let outcome = schedules::resume_all(&turn.server, ids?, wait, CheckedBy::Operator).await?;
     reopened?;
     let paused = Paused::read(source).await?;
     if paused.is_partial {

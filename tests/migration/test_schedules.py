@@ -42,6 +42,7 @@ TRUST, ACKNOWLEDGE, LET_SKIP = "--trust-deadlines", "--acknowledge-uncertain", "
 CHANGED = "a user has changed its spec, overlap policy or limit"
 CROSSED = "has crossed this command's, which repeats it"
 OUTDATED = "has written an outdated note"
+UNREADABLE = "does not show the history of the scheduler"
 FIRST_PATCH, LAST_PATCH = b"Being resumed", b"Resumed by everstep"
 
 
@@ -229,9 +230,18 @@ async def so_is_a_backfill_that_undo_cannot_follow(case):
     await case.pause()
     with WithoutHistory(case.source) as relay:
         commands = Commands(case.target, relay, case.namespace, TRUST)
-        assert re.search("uncertain: .* may have yet to start times of the pause", await commands.run(*UNDO, code=1))
-        await commands.run(*UNDO, "--force", ACKNOWLEDGE)
+        assert UNREADABLE in await commands.run(*UNDO, ACKNOWLEDGE, code=1)
+        await commands.run(*UNDO, ACKNOWLEDGE)
     await case.assert_each_time_has_run_once()
+
+
+async def so_is_a_users_pause_that_undo_cannot_see(case):
+    await case.pause()
+    await case.schedule.describe()  # Temporal would drop a request that it has not handled before the next.
+    await case.schedule.pause(note="stop")
+    with WithoutHistory(case.source) as relay:
+        assert UNREADABLE in await Commands(case.target, relay, case.namespace, TRUST).run(*UNDO, ACKNOWLEDGE, code=1)
+    assert (await case.state()).note == "stop"
 
 
 async def verify_names_such_a_failure_after_an_export(case):
@@ -366,15 +376,23 @@ async def an_export_hands_over_before_it_waits_for_a_delayed_time(case):
     await commands.run("export verify")
 
 
-async def give_up(case):
+async def give_up(case, after=timedelta()):
     """Lets `finish` pause all schedules, and then fail for a late client."""
     client = await Client.connect(case.source.address, namespace=case.namespace)
-    async with case.stalled(FINISH, "PatchSchedule") as (relay, finish):
+    async with case.stalled(FINISH, "PatchSchedule", "answer" if after else "request") as (relay, finish):
         await client.start_workflow("Late", id="late", task_queue="late")
+        await asyncio.sleep(after.total_seconds())
         relay.is_released.set()
         errors = (await finish.communicate())[1]
     assert finish.returncode == 1
     return errors
+
+
+async def undo_names_the_times_that_wait_since_a_finish_was_given_up(case):
+    await case.create(policy=BUFFER_ALL, timeout=None)
+    assert b"uncertain: " in await give_up(case, after=2 * EVERY)
+    assert "may have yet to start times of the pause" in await case.commands.run(*UNDO, code=1)
+    await case.commands.run(*UNDO, ACKNOWLEDGE)
 
 
 async def a_finish_that_is_given_up_does_not_wait_for_a_delayed_time(case):
@@ -1474,9 +1492,11 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         a_long_pause_skips_no_time_with_jitter,
         a_failure_of_the_scheduler_during_the_backfill_is_named,
         so_is_a_backfill_that_undo_cannot_follow,
+        so_is_a_users_pause_that_undo_cannot_see,
         a_move_back_repeats_no_time_that_everstep_delays_more,
         a_further_move_repeats_no_time_that_everstep_delays_more,
         a_finish_that_is_given_up_does_not_wait_for_a_delayed_time,
+        undo_names_the_times_that_wait_since_a_finish_was_given_up,
         updates_around_a_move_drop_no_delayed_time,
         an_import_repeats_no_time_that_new_jitter_would_delay,
         nor_does_an_undo,

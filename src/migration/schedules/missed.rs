@@ -43,7 +43,11 @@ pub async fn in_pause(server: &Server, id: &str, schedule: &Schedule, pause: Pau
     // A user may have ended the pause since the description.
     let (after, until) = (super::remains_after(server, id, schedule, info, taken_until).await?, schedule.read_at);
     let mut is_backfilled = false;
-    for (from, to) in scheduler::backfilled_by_users(server, id, pause.time).await? {
+    let backfilled = scheduler::backfilled_by_users(server, id, pause.time).await?;
+    if backfilled.is_none() {
+        name_unreadable(server, id).await?;
+    }
+    for (from, to) in backfilled.unwrap_or_default() {
         let (from, to) = (after.max(from.saturating_sub(schedule.jitter())), to.min(until));
         is_backfilled = is_backfilled || from < to && !times(server, id, from, to).await?.is_empty();
     }
@@ -67,6 +71,16 @@ pub async fn in_pause(server: &Server, id: &str, schedule: &Schedule, pause: Pau
     let since = rfc3339(after);
     uncertain::name(server, format!("the schedule {id:?} skips the times of its pause from {since} on, because a user has {change} then: {BACKFILL}")).await?;
     Ok(vec![(until, until)])
+}
+
+/// Names a schedule that a migration may have paused, and whose scheduler's history cannot be read.
+pub async fn name_unreadable(server: &Server, id: &str) -> anyhow::Result<()> {
+    let finding = format!(
+        "{server} does not show the history of the scheduler of {id:?}. If a user has backfilled, paused or unpaused that schedule \
+         during the migration's pause, or the scheduler has failed, it repeats or skips times: look for workflows that have run \
+         twice, and {BACKFILL}"
+    );
+    uncertain::name(server, finding).await
 }
 
 /// Returns the times that the server has skipped since `after`, before it has handled the end of the pause, and how many actions

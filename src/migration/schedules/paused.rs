@@ -25,6 +25,10 @@ impl Paused {
         Ok(data.get(KEY).and_then(|value| serde_json::from_str(value).ok()).unwrap_or_default())
     }
 
+    pub fn may_include(&self, id: &str) -> bool {
+        self.ids.contains(id) || self.is_partial && !self.ids.is_empty()
+    }
+
     /// Records as many as fit, those of an earlier command first.
     pub async fn record(server: &Server, ids: impl Iterator<Item = &String>) -> anyhow::Result<()> {
         let mut paused = Self::read(server).await?;

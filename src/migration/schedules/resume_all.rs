@@ -6,30 +6,32 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{anyhow, ensure};
 use futures::{StreamExt, TryStreamExt};
 
-use super::STEPS_MAX;
 use super::backfill::{self, Stage};
 use super::jitter::{self, Delayed};
-use super::missed::BACKFILL;
+use super::missed::{BACKFILL, name_unreadable};
 use super::resume::resume;
+use super::{Paused, STEPS_MAX, is_chasm};
 use crate::server::{Failed, Server};
 use crate::{late, now, runs, uncertain};
 
 /// Maximum number of unchecked schedules that a command prints.
 const NAMED_MAX: usize = 20;
 
-/// How long a command waits for a time that jitter delays, and for a backfill that a later command checks.
+/// How long a command waits for a time that jitter delays, and for a backfill.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Wait {
     /// Workers may be waiting for the command's end, so it rather leaves the schedule paused.
     Briefly,
+    /// Like `UntilDue` for a backfill, and like `Briefly` for a delayed time.
+    ForBackfills,
     UntilDue,
 }
 
 /// Who looks for repeated or skipped times of a backfill that outlasts the command.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum CheckedBy {
-    LaterCommand,
-    /// The command waits for the backfills that it can, and fails for the others until the operator has acknowledged them.
+    Verify,
+    /// This command and later ones fail until the operator has acknowledged that.
     Operator,
 }
 
@@ -100,34 +102,39 @@ async fn try_each(server: &Server, ids: &[String], wait: Wait, later: CheckedBy)
         Ok(())
     };
     let mut errors = late::watch(server, for_each(ids, resume)).await?;
-    let until =
-        if (wait, later) == (Wait::Briefly, CheckedBy::LaterCommand) { now() + jitter::BRIEF } else { i64::MAX };
-    let unchecked = RefCell::new(BTreeMap::new());
+    let until = if wait == Wait::Briefly { now() + jitter::BRIEF } else { i64::MAX };
+    let waiting = RefCell::new(BTreeSet::new());
     let follow = async |id: &str| {
-        let stage = backfill::follow(server, id, until).await?;
-        if stage != Stage::Ended {
-            unchecked.borrow_mut().insert(id.to_owned(), stage);
+        let was_paused = were_paused.borrow().contains(id);
+        match backfill::follow(server, id, until).await? {
+            Stage::Waiting => drop(waiting.borrow_mut().insert(id.to_owned())),
+            Stage::Unknown if was_paused || may_have_paused(server, id).await? => name_unreadable(server, id).await?,
+            Stage::Unknown | Stage::Ended => {}
         }
         Ok(())
     };
     errors.extend(for_each(ids, follow).await?);
-    let unchecked = unchecked.into_inner();
-    if !unchecked.is_empty() {
+    let waiting = waiting.into_inner();
+    if !waiting.is_empty() {
         let finding = format!(
             "{server} may have yet to start times of the pause for {} of the schedules, such as {:?}. If its scheduler fails \
              meanwhile, it can repeat or skip one: afterwards, look for workflows that have run twice, and {BACKFILL}",
-            unchecked.len(),
-            Vec::from_iter(unchecked.keys().take(NAMED_MAX))
+            waiting.len(),
+            Vec::from_iter(waiting.iter().take(NAMED_MAX))
         );
-        let may_be_waiting = server.was_interrupted()
-            || unchecked.iter().any(|(id, stage)| *stage == Stage::Waiting || were_paused.borrow().contains(id));
         // The times can wait for days, so an acknowledgement holds for the command that it is given to.
-        match may_be_waiting && later == CheckedBy::Operator && !server.acknowledges_uncertain {
+        match later == CheckedBy::Operator && !server.acknowledges_uncertain {
             true => uncertain::name(server, finding).await?,
             false => eprintln!("not checked: {finding}"),
         }
     }
     Ok(errors)
+}
+
+/// Returns whether a `finish` may have paused a schedule whose note has since been replaced, by a user or an interrupted command.
+async fn may_have_paused(server: &Server, id: &str) -> anyhow::Result<bool> {
+    let is_unrecorded = (server.trusts_deadlines || server.was_interrupted()) && !late::can_record(server).await?;
+    Ok((is_unrecorded || Paused::read(server).await?.may_include(id)) && !is_chasm(server, id).await?)
 }
 
 async fn for_each(

@@ -90,7 +90,8 @@ pub async fn may_have_other_actions(
 
 /// Returns whether a client has triggered or backfilled the schedule after a time.
 pub async fn was_given_actions(server: &Server, id: &str, since: i64) -> Result<bool, Failed> {
-    Ok(readable_since(server, id, since, |_| false).await?.iter().filter_map(request).any(|(_, signal, patch)| {
+    let events = readable_since(server, id, since, |_| false).await?.unwrap_or_default();
+    Ok(events.iter().filter_map(request).any(|(_, signal, patch)| {
         signal.identity != MIGRATION_CLIENT
             && (patch.trigger_immediately.is_some() || !patch.backfill_request.is_empty())
     }))
@@ -111,11 +112,11 @@ pub async fn resumption(server: &Server, id: &str, since: i64) -> Result<Option<
     Ok(handled.map(|(time, patch)| (time, patch.backfill_request.iter().map(span).collect())))
 }
 
-/// Returns the spans that clients have asked to backfill after a time.
-pub async fn backfilled_by_users(server: &Server, id: &str, since: i64) -> Result<Vec<Span>, Failed> {
-    let events = readable_since(server, id, since, |_| false).await?;
+/// Returns the spans that clients have asked to backfill after a time, or `None` if the workflow cannot be read.
+pub async fn backfilled_by_users(server: &Server, id: &str, since: i64) -> Result<Option<Vec<Span>>, Failed> {
+    let Some(events) = readable_since(server, id, since, |_| false).await? else { return Ok(None) };
     let of_users = events.iter().filter_map(request).filter(|(_, signal, _)| signal.identity != MIGRATION_CLIENT);
-    Ok(of_users.flat_map(|(.., patch)| patch.backfill_request).map(|backfill| span(&backfill)).collect())
+    Ok(Some(of_users.flat_map(|(.., patch)| patch.backfill_request).map(|backfill| span(&backfill)).collect()))
 }
 
 pub fn span(backfill: &BackfillRequest) -> Span {
@@ -131,7 +132,7 @@ async fn handled(
     let is_sent = move |event: &HistoryEvent| {
         request(event).is_some_and(|(_, signal, patch)| signal.identity == MIGRATION_CLIENT && is_it(&patch))
     };
-    let events = readable_since(server, id, since.saturating_sub(LAG_MAX), is_sent).await?;
+    let events = readable_since(server, id, since.saturating_sub(LAG_MAX), is_sent).await?.unwrap_or_default();
     let Some(at) = events.iter().rposition(is_sent) else { return Ok(None) };
     // A task that has failed or timed out has changed nothing. The start of a task directly precedes its completion.
     let is_completed = |pair: &&[HistoryEvent]| pair[1].event_type() == EventType::WorkflowTaskCompleted;
@@ -139,19 +140,19 @@ async fn handled(
     Ok(time.zip(request(&events[at]).map(|(.., patch)| patch)))
 }
 
-/// Like [`events_since`], but returns no events where the workflow cannot be read.
+/// Like [`events_since`], but also returns `None` where the workflow cannot be read.
 async fn readable_since(
     server: &Server,
     id: &str,
     since: i64,
     is_enough: impl Fn(&HistoryEvent) -> bool,
-) -> Result<Vec<HistoryEvent>, Failed> {
+) -> Result<Option<Vec<HistoryEvent>>, Failed> {
     if server.is_everstep() {
-        return Ok(Vec::new());
+        return Ok(Some(Vec::new()));
     }
     match events_since(server, id, since, is_enough).await {
-        Err(failed) if failed.is_about_item() => Ok(Vec::new()),
-        read => Ok(read?.unwrap_or_default()),
+        Err(failed) if failed.is_about_item() => Ok(None),
+        read => read,
     }
 }
 

@@ -133,8 +133,7 @@ async fn resume_delayed(migration: &Migration, created: &Created) -> anyhow::Res
     late::require_none(&open).await?;
     turn.begin().await;
     let resumed =
-        schedules::resume_all(&turn.server, schedules::ids(source).await?, Wait::UntilDue, CheckedBy::LaterCommand)
-            .await;
+        schedules::resume_all(&turn.server, schedules::ids(source).await?, Wait::UntilDue, CheckedBy::Verify).await;
     let resumed = resumed.with_context(|| {
         format!(
             "schedules may still be paused: run `finish` again, or if you have deleted the source, `everstep import undo --force \
@@ -352,7 +351,7 @@ async fn export_queues_and_schedules(
         turn.begin().await;
         owner::put_data(&migration.target, LACKING_KEY, serde_json::to_string(&refused)?).await?;
     }
-    schedules::resume_all(&migration.target, created, Wait::Briefly, CheckedBy::LaterCommand).await
+    schedules::resume_all(&migration.target, created, Wait::Briefly, CheckedBy::Verify).await
 }
 
 /// Creates each schedule as a migration has paused it. Returns the ids of those that this or an earlier command has created,
