@@ -51,6 +51,8 @@ pub enum Problem {
     LostEntries { shard: usize, entries: Missing },
     Damaged { shard: usize, path: String },
     MissingMoments(TimeRange),
+    Stopped { latest: i64 },
+    InTheFuture { latest: i64 },
 }
 
 impl fmt::Display for Problem {
@@ -80,6 +82,19 @@ impl fmt::Display for Problem {
             Self::MissingMoments(TimeRange { from, until }) => {
                 write!(f, "the moments from {} to {} cannot be restored", format_time(*from), format_time(*until))
             }
+            Self::Stopped { latest } => {
+                write!(
+                    f,
+                    "the moments after {} cannot be restored: the backup has stopped, or was set back",
+                    format_time(*latest)
+                )
+            }
+            Self::InTheFuture { latest } => write!(
+                f,
+                "the latest moment, {}, is in the future, so the backup may have stopped unnoticed: this machine's clock is \
+                 behind, or the cluster's has been ahead",
+                format_time(*latest)
+            ),
         }
     }
 }

@@ -13,6 +13,9 @@ use super::ranges::{ago, missing};
 use super::rebuild::{in_scratch, rebuild};
 use super::{Problem, Storage, StoredCluster, unchecked};
 
+/// How far the cluster's time may be ahead of this machine's clock.
+const LEAD_MAX: i64 = 5 * statemachine::time::MINUTE;
+
 /// Result of reading a cluster's backup.
 #[derive(Debug, Clone)]
 pub struct Verified {
@@ -32,10 +35,14 @@ impl Verified {
     /// Counts it as a problem if a moment of the last `keep` cannot be restored, unless it may have yet to be copied. Only this
     /// reveals a loss that leaves no trace in the storage.
     pub fn require_last(&mut self, keep: Duration) {
+        let Some(latest) = self.cluster.latest() else { return };
         let oldest = ago(keep);
-        let has_stopped = !self.cluster.is_recent() || self.cluster.latest() < Some(oldest);
-        let missing = missing(&self.cluster.ranges(), oldest, has_stopped.then(clock::now));
-        self.problems.extend(missing.into_iter().map(Problem::MissingMoments));
+        self.problems.extend(missing(&self.cluster.ranges(), oldest, None).into_iter().map(Problem::MissingMoments));
+        if latest < oldest || !self.cluster.is_recent() {
+            self.problems.push(Problem::Stopped { latest });
+        } else if latest > clock::now() + LEAD_MAX {
+            self.problems.push(Problem::InTheFuture { latest });
+        }
     }
 }
 
@@ -146,4 +153,28 @@ async fn digest_at(
         Ok((replica.last(), blocking::in_place(|| replica.rows().digest())?.to_vec()))
     })
     .await
+}
+
+#[cfg(test)]
+mod tests {
+    use statemachine::time::{MILLISECOND, MINUTE};
+
+    use super::*;
+
+    #[test]
+    fn a_required_period_needs_a_latest_moment_near_the_clock() {
+        let now = clock::now() / MILLISECOND * MILLISECOND;
+        let at = |minutes: i64| now + minutes * MINUTE;
+        let problems = |latest: i64, keep: u64| {
+            let shards = vec![ShardObjects::example(&[(5, at(-600))], &[(6, 50, at(latest))]); 2];
+            let cluster = StoredCluster { first_shards: 1, shards, ..StoredCluster::default() };
+            let mut verified = Verified { cluster, objects: 0, problems: Vec::new() };
+            verified.require_last(Duration::from_mins(keep));
+            verified.problems
+        };
+        assert_eq!([problems(-50, 300), problems(1, 300)], [[], []]);
+        assert_eq!(problems(-70, 300), [Problem::Stopped { latest: at(-70) }]);
+        assert_eq!(problems(-40, 30), [Problem::Stopped { latest: at(-40) }]);
+        assert_eq!(problems(30, 300), [Problem::InTheFuture { latest: at(30) }]);
+    }
 }
