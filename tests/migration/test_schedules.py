@@ -1416,6 +1416,16 @@ async def finish_stops_if_a_user_unpauses_after_the_last_pass(case):
     assert finish.returncode == 1 and b"a user has changed the schedule" in errors, errors
 
 
+async def so_does_it_if_a_users_backfill_waits_then(case):
+    await case.create(policy=sdk.SchedulePolicy(overlap=sdk.ScheduleOverlapPolicy.SKIP), timeout=None)
+    async with case.stalled(FINISH, "ListWorkerDeployments") as (relay, finish):
+        past = datetime(2020, 1, 1, tzinfo=UTC)
+        await case.schedule.backfill(sdk.ScheduleBackfill(past, past + EVERY, sdk.ScheduleOverlapPolicy.BUFFER_ALL))
+        relay.is_released.set()
+        errors = (await finish.communicate())[1]
+    assert finish.returncode == 1 and b"a user has changed the schedule" in errors, errors
+
+
 async def a_backfill_that_a_users_pause_displaces_is_named(case):
     await case.pause()
     await asyncio.sleep(3 * EVERY.seconds)
@@ -1568,6 +1578,7 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         an_unpause_that_crosses_the_backfill_repeats_no_time,
         a_pause_that_crosses_the_backfill_hides_no_skipped_time,
         finish_stops_if_a_user_unpauses_after_the_last_pass,
+        so_does_it_if_a_users_backfill_waits_then,
         an_update_that_crosses_a_killed_undo_is_named,
         a_schedule_that_is_created_anew_as_paused_stays_so,
         a_users_pause_outlasts_a_repeated_request,

@@ -17,6 +17,7 @@ mod requests;
 mod resume;
 mod resume_all;
 mod scheduler;
+mod seen;
 mod taken_over;
 mod timing;
 
@@ -46,6 +47,7 @@ pub use self::remaining::{handled_until, remains_after};
 use self::requests::{Request, Requests};
 pub use self::resume_all::{CheckedBy, Resumed, Wait, resume_all};
 pub use self::scheduler::{is_chasm, last_outcome};
+pub use self::seen::Seen;
 use self::timing::Timing;
 use super::server::{Failed, Server};
 use super::{now, runs, time_of};
@@ -60,7 +62,7 @@ const SECOND_LOOK: Duration = Duration::from_millis(100);
 /// The times after the first, until the second.
 type Span = (i64, i64);
 
-pub type ScheduleVersion = (bool, Option<i128>, i64, i64);
+type ScheduleVersion = (bool, Option<i128>, i64, i64);
 
 /// A schedule as it was before a migration paused it.
 pub struct Schedule {
@@ -147,7 +149,7 @@ impl Schedule {
     }
 
     /// Returns a value that differs once somebody has paused, unpaused, updated or replaced a paused schedule.
-    pub fn version(&self) -> ScheduleVersion {
+    fn version(&self) -> ScheduleVersion {
         (self.stored.paused, self.revision(), time_of(self.info().create_time), time_of(self.info().update_time))
     }
 

@@ -14,7 +14,7 @@ use statemachine::Rule;
 
 use super::run::Copier;
 use crate::report::{Problem, Report};
-use crate::schedules::{self, Schedule, ScheduleVersion};
+use crate::schedules::{self, Schedule, Seen};
 use crate::server::{Failed, Server};
 use crate::settings::{self, Names, refusal};
 use crate::{late, runs};
@@ -27,18 +27,21 @@ pub struct Schedules {
     /// The workflows that they have started lately.
     pub started: Vec<WorkflowExecution>,
     /// By id; `None` for a refused schedule.
-    versions: BTreeMap<String, Option<ScheduleVersion>>,
+    seen: BTreeMap<String, Option<Seen>>,
 }
 
 impl Schedules {
-    /// Fails if a user has created, changed or deleted a schedule since it was read. Temporal lets them, and may be running it again.
+    /// Fails if a user has created, changed, triggered, backfilled or deleted a schedule since it was read. Temporal lets them.
     pub async fn require_unchanged(&self, source: &Server) -> anyhow::Result<()> {
-        let ids = BTreeSet::from_iter(schedules::ids(source).await?.into_iter().chain(self.versions.keys().cloned()));
-        let moved = futures::stream::iter(ids).filter(|id| ready(self.versions.get(id) != Some(&None)));
+        let ids = BTreeSet::from_iter(schedules::ids(source).await?.into_iter().chain(self.seen.keys().cloned()));
+        let moved = futures::stream::iter(ids).filter(|id| ready(self.seen.get(id).is_none_or(Option::is_some)));
         let check = |id: String| async move {
-            let version = schedules::describe(source, &id).await?.map(|schedule| schedule.version());
+            let is_unchanged = match (self.seen.get(&id).copied().flatten(), schedules::describe(source, &id).await?) {
+                (Some(seen), Some(schedule)) => seen.still_holds(source, &id, &schedule).await?,
+                (seen, schedule) => seen.is_none() && schedule.is_none(),
+            };
             ensure!(
-                version == self.versions.get(&id).copied().flatten(),
+                is_unchanged,
                 "a user has changed the schedule {id:?} at {source} during the pause: run `finish` again"
             );
             Ok(())
@@ -105,13 +108,13 @@ async fn copy_each(
                 }
                 lost_actions.into_iter().for_each(|problem| report.problem(problem));
                 let info = schedule.info();
-                all.versions.insert(id.clone(), Some(schedule.version()));
+                all.seen.insert(id.clone(), Some(Seen::of(&schedule)));
                 all.started.extend(info.recent_actions.into_iter().filter_map(|action| action.start_workflow_result));
                 all.started.extend(info.running_workflows);
             }
             Ok(Ok(None)) => {}
             Ok(Err(reason)) => {
-                all.versions.insert(id.clone(), None);
+                all.seen.insert(id.clone(), None);
                 report.problem(Problem::new("schedule", id, reason));
             }
             Err(error) => {

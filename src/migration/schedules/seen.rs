@@ -1,0 +1,39 @@
+//! Tells whether a paused schedule on Temporal is still as an import has copied it.
+
+use super::requests::{Request, Requests};
+use super::{Schedule, ScheduleVersion};
+use crate::server::{Failed, Server};
+
+#[derive(Clone, Copy)]
+pub struct Seen {
+    version: ScheduleVersion,
+    started: i64,
+    waiting: i64,
+    at: i64,
+}
+
+impl Seen {
+    pub fn of(schedule: &Schedule) -> Self {
+        let info = schedule.info();
+        Self {
+            version: schedule.version(),
+            started: info.action_count,
+            waiting: info.buffer_size,
+            at: schedule.read_at,
+        }
+    }
+
+    /// A trigger or a backfill changes no version, and works during a pause. The counts show it where the history cannot be read.
+    pub async fn still_holds(&self, server: &Server, id: &str, schedule: &Schedule) -> Result<bool, Failed> {
+        let now = Self::of(schedule);
+        if now.version != self.version || now.started > self.started || now.waiting > self.waiting {
+            return Ok(false);
+        }
+        let adds_actions = |it: &Request| {
+            it.time >= self.at
+                && !it.is_own()
+                && (it.patch.trigger_immediately.is_some() || !it.patch.backfill_request.is_empty())
+        };
+        Ok(Requests::until(server, id, adds_actions, self.at).await?.is_none_or(|all| all.last(adds_actions).is_none()))
+    }
+}
