@@ -117,7 +117,7 @@ class TimedOut(Relay):
 
 class WithoutHistory(Relay):
     def relay(self, path, request, call):
-        if path.endswith("GetWorkflowExecutionHistoryReverse"):
+        if "GetWorkflowExecutionHistory" in path and b"temporal-sys-scheduler:" in request:
             call.abort(grpc.StatusCode.UNIMPLEMENTED, "unknown method")
         return super().relay(path, request, call)
 
@@ -242,6 +242,14 @@ async def so_is_a_users_pause_that_undo_cannot_see(case):
     with WithoutHistory(case.source) as relay:
         assert UNREADABLE in await Commands(case.target, relay, case.namespace, TRUST).run(*UNDO, ACKNOWLEDGE, code=1)
     assert (await case.state()).note == "stop"
+
+
+async def waiting_actions_do_not_move_without_the_schedulers_history(case):
+    await case.create(policy=BUFFER_ALL, timeout=None)
+    await asyncio.sleep(2 * EVERY.seconds)
+    with WithoutHistory(case.source) as relay:
+        (problem,) = (await Commands(case.target, relay, case.namespace).run("import check", code=1))["problems"]
+    assert "history cannot be read to tell which" in problem["reason"]
 
 
 async def verify_names_such_a_failure_after_an_export(case):
@@ -1503,6 +1511,7 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         a_failure_of_the_scheduler_during_the_backfill_is_named,
         so_is_a_backfill_that_undo_cannot_follow,
         so_is_a_users_pause_that_undo_cannot_see,
+        waiting_actions_do_not_move_without_the_schedulers_history,
         a_move_back_repeats_no_time_that_everstep_delays_more,
         a_further_move_repeats_no_time_that_everstep_delays_more,
         a_finish_that_is_given_up_does_not_wait_for_a_delayed_time,

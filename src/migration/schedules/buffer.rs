@@ -110,8 +110,14 @@ async fn difference(server: &Server, id: &str, schedule: &Schedule) -> Result<Op
     }
     // Where times are skipped, the count below would take a triggered or backfilled action for one of them.
     let last_time = info.recent_actions.last().map_or(0, |action| time_of(action.schedule_time));
-    if info.buffer_size > 0 && scheduler::was_given_actions(server, id, last_time).await? {
-        return Ok(Some("a waiting action may have been triggered or backfilled".into()));
+    if info.buffer_size > 0 {
+        match scheduler::was_given_actions(server, id, last_time).await? {
+            Some(false) => {}
+            Some(true) => return Ok(Some("a waiting action may have been triggered or backfilled".into())),
+            None => {
+                return Ok(Some("actions are waiting, and its scheduler's history cannot be read to tell which".into()));
+            }
+        }
     }
     if info.buffer_size > 0 && schedule.state().limited_actions {
         let requests = Requests::read(server, id, last_time).await?.unwrap_or_default();
@@ -163,7 +169,7 @@ pub async fn moved_at(server: &Server, id: &str, schedule: &Schedule, cut: i64) 
 /// Returns whether the source has taken actions after the hand-over, which may wait there without a workflow.
 pub async fn has_late_actions(server: &Server, id: &str, schedule: &Schedule, cut: i64) -> Result<bool, Failed> {
     let (info, paused) = (schedule.info(), schedule.pause.map_or(cut, |pause| pause.time));
-    if scheduler::was_given_actions(server, id, moved_at(server, id, schedule, cut).await?).await? {
+    if scheduler::was_given_actions(server, id, moved_at(server, id, schedule, cut).await?).await? == Some(true) {
         return Ok(true);
     }
     if info.buffer_size == 0 {

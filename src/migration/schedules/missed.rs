@@ -76,8 +76,8 @@ pub async fn in_pause(server: &Server, id: &str, schedule: &Schedule, pause: Pau
 /// Names a schedule that a migration may have paused, and whose scheduler's history cannot be read.
 pub async fn name_unreadable(server: &Server, id: &str) -> anyhow::Result<()> {
     let finding = format!(
-        "{server} does not show the history of the scheduler of {id:?}. If a user has backfilled, paused or unpaused that schedule \
-         during the migration's pause, or the scheduler has failed, it repeats or skips times: look for workflows that have run \
+        "{server} does not show the history of the scheduler of {id:?}. That schedule may repeat or skip times of the \
+         migration's pause, as after a delayed request or a user's backfill, pause or unpause: look for workflows that have run \
          twice, and {BACKFILL}"
     );
     uncertain::name(server, finding).await

@@ -142,7 +142,7 @@ pub async fn name_crossed(
     }
     for &(after, until) in spans {
         let Some(&first) = times(server, id, after, until).await?.first() else { continue };
-        if !scheduler::was_given_actions(server, id, since).await? {
+        if scheduler::was_given_actions(server, id, since).await? != Some(true) {
             break;
         }
         let finding = format!(

@@ -88,13 +88,13 @@ pub async fn may_have_other_actions(
     Ok(is_initial_backfill || timers.count() > 1 || !super::times(source, id, since, changed).await?.is_empty())
 }
 
-/// Returns whether a client has triggered or backfilled the schedule after a time.
-pub async fn was_given_actions(server: &Server, id: &str, since: i64) -> Result<bool, Failed> {
-    let events = readable_since(server, id, since, |_| false).await?.unwrap_or_default();
-    Ok(events.iter().filter_map(request).any(|(_, signal, patch)| {
+/// Returns whether a client has triggered or backfilled the schedule after a time, or `None` if the workflow cannot be read.
+pub async fn was_given_actions(server: &Server, id: &str, since: i64) -> Result<Option<bool>, Failed> {
+    let Some(events) = readable_since(server, id, since, |_| false).await? else { return Ok(None) };
+    Ok(Some(events.iter().filter_map(request).any(|(_, signal, patch)| {
         signal.identity != MIGRATION_CLIENT
             && (patch.trigger_immediately.is_some() || !patch.backfill_request.is_empty())
-    }))
+    })))
 }
 
 /// Returns when the schedule has handled a migration's pause, whose note has the time `noted`.
