@@ -115,7 +115,9 @@ async fn difference(server: &Server, id: &str, schedule: &Schedule) -> Result<Op
             Some(false) => {}
             Some(true) => return Ok(Some("a waiting action may have been triggered or backfilled".into())),
             None => {
-                return Ok(Some("actions are waiting, and its scheduler's history cannot be read to tell which".into()));
+                return Ok(Some(
+                    "actions are waiting, and its scheduler's history cannot be read to tell which".into(),
+                ));
             }
         }
     }
