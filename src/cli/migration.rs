@@ -106,6 +106,7 @@ struct Servers<R: Remote> {
     #[arg(long)]
     trust_deadlines: bool,
     /// Let `finish` and `undo` go on although an earlier one has named something as uncertain. Pass it once you have seen to that.
+    /// They then also resume a schedule whose scheduler's history cannot be read.
     #[arg(long)]
     acknowledge_uncertain: bool,
     /// Let a schedule with a limit skip the times of a pause on Temporal that cannot start at once. Later times get their actions.

@@ -48,8 +48,8 @@ pub async fn name(server: &Server, finding: String) -> anyhow::Result<()> {
         Ok(()) => drop(findings.recorded.insert(record)),
         Err(failed) if failed.is_not_offered() => ensure!(
             server.acknowledges_uncertain,
-            "{server} does not let this command record what is named above as uncertain, so it leaves that schedule as it is: \
-             {Unacknowledged}"
+            "{server} does not let this command record what is named above as uncertain, so it takes no further step for that \
+             schedule: {Unacknowledged}"
         ),
         Err(failed) => return Err(failed.into()),
     }

@@ -244,12 +244,27 @@ async def so_is_a_users_pause_that_undo_cannot_see(case):
     assert (await case.state()).note == "stop"
 
 
-async def waiting_actions_do_not_move_without_the_schedulers_history(case):
-    await case.create(policy=BUFFER_ALL, timeout=None)
-    await asyncio.sleep(2 * EVERY.seconds)
+async def undo_leaves_a_schedule_paused_until_it_can_read_that_history(case):
+    await case.pause()
     with WithoutHistory(case.source) as relay:
-        (problem,) = (await Commands(case.target, relay, case.namespace).run("import check", code=1))["problems"]
-    assert "history cannot be read to tell which" in problem["reason"]
+        refusal = await Commands(case.target, relay, case.namespace, TRUST).run(*UNDO, code=1)
+    assert '"job" is not resumed' in refusal and "uncertain:" not in refusal and (await case.state()).paused
+    await case.commands.run(*UNDO)
+    await case.assert_each_time_has_run_once()
+
+
+async def without_that_history_a_schedule_moves_only_if_its_user_has_paused_it(case):
+    with WithoutHistory(case.source) as relay:
+        commands = Commands(case.target, relay, case.namespace, TRUST)
+        await assert_that_it_moves_only_if_its_user_has_paused_it(case, commands, "history cannot be read")
+
+
+async def an_export_is_refused_without_that_history(case):
+    await case.create()
+    with WithoutHistory(case.temporal) as relay:
+        (problem,) = (await Commands(case.source, relay, case.namespace).run("export finish", code=1))["problems"]
+    assert "does not show the histories" in problem["reason"]
+    await case.assert_each_time_has_run_once()
 
 
 async def verify_names_such_a_failure_after_an_export(case):
@@ -1470,19 +1485,24 @@ async def a_users_update_outlasts_the_count_of_missed_times(case):
 
 
 async def a_schedule_on_the_chasm_scheduler_moves_only_if_its_user_has_paused_it(case):
+    await assert_that_it_moves_only_if_its_user_has_paused_it(case, case.commands, "CHASM scheduler")
+
+
+async def assert_that_it_moves_only_if_its_user_has_paused_it(case, commands, reason):
     async def is_movable():
-        check = await case.commands.start("import check")
+        check = await commands.start("import check")
         await check.communicate()
         return check.returncode == 0
 
     await case.create()
-    problems = (await case.commands.run(*FINISH, code=1))["problems"]
-    assert any("CHASM scheduler" in problem["reason"] for problem in problems)
+    for step in ("import check", *FINISH):
+        problems = (await commands.run(step, code=1))["problems"]
+        assert any(reason in problem["reason"] for problem in problems)
     assert await case.state() == sdk.ScheduleState(), "the command has not touched it"
     await case.schedule.pause(note="for the move")
     await eventually(is_movable)
-    await case.commands.run(*FINISH)
-    await case.commands.run("import verify", "--allow-uncertain")
+    await commands.run(*FINISH)
+    await commands.run("import verify", "--allow-uncertain")
     target = await Client.connect(case.target.address, namespace=case.namespace)
     moved = await target.get_schedule_handle("job").describe()
     assert (moved.schedule.state.note, moved.info.num_actions) == ("for the move", len(await case.times()))
@@ -1511,7 +1531,8 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         a_failure_of_the_scheduler_during_the_backfill_is_named,
         so_is_a_backfill_that_undo_cannot_follow,
         so_is_a_users_pause_that_undo_cannot_see,
-        waiting_actions_do_not_move_without_the_schedulers_history,
+        undo_leaves_a_schedule_paused_until_it_can_read_that_history,
+        without_that_history_a_schedule_moves_only_if_its_user_has_paused_it,
         a_move_back_repeats_no_time_that_everstep_delays_more,
         a_further_move_repeats_no_time_that_everstep_delays_more,
         a_finish_that_is_given_up_does_not_wait_for_a_delayed_time,
@@ -1597,6 +1618,7 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         a_delayed_resumption_on_everstep_skips_no_time,
         an_export_skips_no_time_with_jitter,
         verify_names_such_a_failure_after_an_export,
+        an_export_is_refused_without_that_history,
         nor_does_an_export_whose_unpause_comes_after_that_delay,
         an_export_hands_over_before_it_waits_for_a_delayed_time,
         updates_around_an_export_drop_no_delayed_time,

@@ -14,7 +14,7 @@ use proto::temporal::api::workflowservice::v1::{PatchScheduleRequest, UpdateSche
 use tokio::time::{Instant, sleep};
 
 use super::requests::Requests;
-use super::{Schedule, describe, failed_since, outdated_note};
+use super::{Schedule, describe, failed_since, outdated_note, scheduler};
 use crate::condition::Condition;
 use crate::server::{Failed, Server};
 use crate::{time_of, uncertain};
@@ -71,7 +71,7 @@ async fn repeat_lost(
         outdated_note::name_overwritten(server, id, requests).await?;
     }
     if let Some((dropped, mut lost)) = requests.lost_patch() {
-        if dropped.may_have_run && (lost.trigger_immediately.is_some() || !lost.backfill_request.is_empty()) {
+        if dropped.may_have_run && scheduler::adds_actions(&lost) {
             let finding = format!(
                 "{server} may have dropped a user's trigger or backfill of the schedule {id:?} for this command's request: repeat \
                  it if it has no workflow"

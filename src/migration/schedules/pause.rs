@@ -9,7 +9,8 @@ use tokio::time::{Instant, sleep};
 
 use super::note::Steps;
 use super::{
-    Pause, STEPS_MAX, Schedule, backfill, change, describe, jitter, overlap, remains_after, resume, taken_over,
+    Obstacle, Pause, STEPS_MAX, Schedule, backfill, change, describe, jitter, overlap, remains_after, resume,
+    taken_over,
 };
 use crate::server::{Failed, Server};
 use crate::{now, uncertain};
@@ -18,7 +19,7 @@ use crate::{now, uncertain};
 const REFRESH_MAX: Duration = Duration::from_secs(10);
 const REFRESH_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The reason why a schedule cannot be moved at present.
+/// The reason why a schedule cannot be moved or resumed at present.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct Refused(pub String);
@@ -33,10 +34,13 @@ pub async fn require_possible(server: &Server, id: &str, schedule: &Schedule) ->
 }
 
 /// Pauses a schedule unless it is paused, and returns it as it is then.
-pub async fn pause(server: &Server, id: &str) -> anyhow::Result<Option<Schedule>> {
+pub async fn pause(server: &Server, id: &str, obstacle: Option<Obstacle>) -> anyhow::Result<Option<Schedule>> {
     let mut had_note = false;
     for _ in 0..STEPS_MAX {
         let Some(schedule) = describe_informed(server, id).await? else { return Ok(None) };
+        if let Some(obstacle) = obstacle {
+            obstacle.require_paused_by_user(&schedule)?;
+        }
         if schedule.is_resuming() {
             resume::resume(server, id).await?;
             had_note = true;

@@ -18,8 +18,8 @@ use super::jitter::Delayed;
 use super::note::Steps;
 use super::requests::Requests;
 use super::{
-    LAG_MAX, Pause, STEPS_MAX, Schedule, Span, Timing, all_times, change, describe, jitter, missed, outdated_note,
-    overlap, scheduler, taken_over, times,
+    LAG_MAX, Pause, Refused, STEPS_MAX, Schedule, Span, Timing, all_times, change, describe, jitter, missed, obstacle,
+    outdated_note, overlap, scheduler, taken_over, times,
 };
 use crate::server::{Failed, Server};
 use crate::version::Version;
@@ -34,6 +34,7 @@ pub(super) async fn resume(server: &Server, id: &str) -> anyhow::Result<bool> {
         // A pause that the command of 0.3.0 has left is no suspension, and goes on below.
         server.find(ResumeScheduleRequest { namespace: server.namespace.clone(), schedule_id: id.into() }).await?;
     } else {
+        require_history(server, id).await?;
         between_times().await;
     }
     let Some(mut found) = outdated_note::remove(server, id, describe(server, id).await?).await? else {
@@ -92,6 +93,21 @@ pub(super) async fn resume(server: &Server, id: &str) -> anyhow::Result<bool> {
         };
     }
     bail!("the schedule {id:?} keeps changing, and is not resumed: run the command again")
+}
+
+/// Leaves a schedule as it is while its scheduler's history cannot be read, unless the operator accepts the risk. Waiting loses
+/// nothing, because a later command makes up for the times.
+async fn require_history(server: &Server, id: &str) -> anyhow::Result<()> {
+    if !server.acknowledges_uncertain
+        && obstacle::is_history_unreadable(server, id).await?
+        && describe(server, id).await?.is_some_and(|schedule| schedule.has_note())
+    {
+        bail!(Refused(format!(
+            "the schedule {id:?} is not resumed, because it could skip or repeat times while {server} does not show its \
+             scheduler's history: allow reading that and run the command again, or accept the risk with --acknowledge-uncertain"
+        )));
+    }
+    Ok(())
 }
 
 /// Names a user's update that has crossed the previous step. `has_updated` tells whether anybody has made one since that step.

@@ -10,7 +10,8 @@ use super::backfill::{self, Stage};
 use super::jitter::{self, Delayed};
 use super::missed::{BACKFILL, name_unreadable};
 use super::resume::resume;
-use super::{Paused, STEPS_MAX, is_chasm};
+use super::scheduler::is_chasm;
+use super::{Paused, Refused, STEPS_MAX};
 use crate::server::{Failed, Server};
 use crate::{late, now, runs, uncertain};
 
@@ -94,12 +95,15 @@ pub async fn resume_all(
 
 /// Resumes each schedule, and then follows the backfills. Returns the errors that concern single schedules.
 async fn try_each(server: &Server, ids: &[String], wait: Wait, later: CheckedBy) -> anyhow::Result<Vec<anyhow::Error>> {
-    let were_paused = RefCell::new(BTreeSet::new());
+    let (were_paused, refused) = (RefCell::new(BTreeSet::new()), RefCell::new(BTreeSet::new()));
     let resume = async |id: &str| {
-        if resume(server, id).await? {
-            were_paused.borrow_mut().insert(id.to_owned());
+        let resumed = resume(server, id).await;
+        match &resumed {
+            Ok(true) => drop(were_paused.borrow_mut().insert(id.to_owned())),
+            Err(error) if error.is::<Refused>() => drop(refused.borrow_mut().insert(id.to_owned())),
+            _ => {}
         }
-        Ok(())
+        resumed.map(drop)
     };
     let mut errors = late::watch(server, for_each(ids, resume)).await?;
     let until = if wait == Wait::Briefly { now() + jitter::BRIEF } else { i64::MAX };
@@ -113,7 +117,8 @@ async fn try_each(server: &Server, ids: &[String], wait: Wait, later: CheckedBy)
         }
         Ok(())
     };
-    errors.extend(for_each(ids, follow).await?);
+    let resumed = Vec::from_iter(ids.iter().filter(|id| !refused.borrow().contains(*id)).cloned());
+    errors.extend(for_each(&resumed, follow).await?);
     let waiting = waiting.into_inner();
     if !waiting.is_empty() {
         let finding = format!(

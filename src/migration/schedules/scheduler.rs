@@ -91,10 +91,12 @@ pub async fn may_have_other_actions(
 /// Returns whether a client has triggered or backfilled the schedule after a time, or `None` if the workflow cannot be read.
 pub async fn was_given_actions(server: &Server, id: &str, since: i64) -> Result<Option<bool>, Failed> {
     let Some(events) = readable_since(server, id, since, |_| false).await? else { return Ok(None) };
-    Ok(Some(events.iter().filter_map(request).any(|(_, signal, patch)| {
-        signal.identity != MIGRATION_CLIENT
-            && (patch.trigger_immediately.is_some() || !patch.backfill_request.is_empty())
-    })))
+    let mut requests = events.iter().filter_map(request);
+    Ok(Some(requests.any(|(_, signal, patch)| signal.identity != MIGRATION_CLIENT && adds_actions(&patch))))
+}
+
+pub fn adds_actions(patch: &SchedulePatch) -> bool {
+    patch.trigger_immediately.is_some() || !patch.backfill_request.is_empty()
 }
 
 /// Returns when the schedule has handled a migration's pause, whose note has the time `noted`.

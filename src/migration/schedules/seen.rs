@@ -1,7 +1,7 @@
 //! Tells whether a paused schedule on Temporal is still as an import has copied it.
 
 use super::requests::{Request, Requests};
-use super::{Schedule, ScheduleVersion};
+use super::{Schedule, ScheduleVersion, scheduler};
 use crate::server::{Failed, Server};
 
 #[derive(Clone, Copy)]
@@ -29,11 +29,7 @@ impl Seen {
         if now.version != self.version || now.started > self.started || now.waiting > self.waiting {
             return Ok(false);
         }
-        let adds_actions = |it: &Request| {
-            it.time >= self.at
-                && !it.is_own()
-                && (it.patch.trigger_immediately.is_some() || !it.patch.backfill_request.is_empty())
-        };
+        let adds_actions = |it: &Request| it.time >= self.at && !it.is_own() && scheduler::adds_actions(&it.patch);
         Ok(Requests::until(server, id, adds_actions, self.at).await?.is_none_or(|all| all.last(adds_actions).is_none()))
     }
 }

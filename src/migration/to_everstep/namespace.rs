@@ -14,13 +14,10 @@ use statemachine::Rule;
 
 use super::run::Copier;
 use crate::report::{Problem, Report};
-use crate::schedules::{self, Schedule, Seen};
+use crate::schedules::{self, Obstacle, Schedule, Seen};
 use crate::server::{Failed, Server};
 use crate::settings::{self, Names, refusal};
 use crate::{late, runs};
-
-const ON_CHASM: &str = "it runs on Temporal's CHASM scheduler, where a migration's pause could skip or repeat times: pause it \
-    yourself and let its workflows end, then unpause and backfill it at the target";
 
 #[derive(Default)]
 pub struct Schedules {
@@ -55,19 +52,22 @@ pub async fn copy_schedules(copier: &Copier, names: &mut Names, report: &mut Rep
     let source = &copier.migration.source;
     let listed = BTreeSet::from_iter(schedules::ids(source).await?);
     let copied = if copier.epoch.is_some() { schedules::ids(&copier.migration.target).await? } else { Vec::new() };
-    let ids = Vec::from_iter(copied.into_iter().filter(|id| !listed.contains(id)).chain(listed.clone()));
+    let ids = copied.into_iter().filter(|id| !listed.contains(id)).chain(listed.clone());
+    let with_obstacle = async |id: String| Obstacle::of(source, &id).await.map(|obstacle| (id, obstacle));
+    let ids: Vec<_> = futures::stream::iter(ids).map(with_obstacle).buffered(runs::CONCURRENCY).try_collect().await?;
     if copier.quiet_since.is_none() || ids.is_empty() {
         return copy_each(copier, &ids, names, report).await;
     }
     if !source.is_everstep() {
-        schedules::Paused::record(source, ids.iter()).await?;
+        let pausable = ids.iter().filter(|(_, obstacle)| obstacle.is_none());
+        schedules::Paused::record(source, pausable.map(|(id, _)| id)).await?;
     }
     late::watch(source, copy_each(copier, &ids, names, report)).await
 }
 
 async fn copy_each(
     copier: &Copier,
-    ids: &[String],
+    ids: &[(String, Option<Obstacle>)],
     names: &mut Names,
     report: &mut Report,
 ) -> anyhow::Result<Schedules> {
@@ -76,7 +76,8 @@ async fn copy_each(
     let (has_failed, mut first_error) = (&Cell::new(false), None);
     // The schedules in progress are completed after an error, so that no request to pause one stays unanswered.
     let copied = futures::stream::iter(ids).take_while(|_| ready(!has_failed.get()));
-    let copied = copied.map(|id| async move { (id, copy_schedule(copier, id, attributes).await) });
+    let copied =
+        copied.map(|(id, obstacle)| async move { (id, copy_schedule(copier, id, *obstacle, attributes).await) });
     let (mut copied, mut all) = (copied.buffer_unordered(runs::CONCURRENCY), Schedules::default());
     report.counts.insert("schedules", 0);
     while let Some((id, copied)) = copied.next().await {
@@ -137,18 +138,20 @@ struct Sent {
 async fn copy_schedule(
     copier: &Copier,
     id: &str,
+    obstacle: Option<Obstacle>,
     attributes: &BTreeMap<String, i32>,
 ) -> anyhow::Result<Result<Option<Sent>, String>> {
     let (source, is_cut) = (&copier.migration.source, copier.quiet_since.is_some());
     let copied = async {
-        if schedules::is_chasm(source, id).await? {
-            let schedule = schedules::describe(source, id).await?;
-            if schedule.is_some_and(|schedule| !schedule.is_paused_by_user()) {
-                return Ok(Err(ON_CHASM.into()));
-            }
+        let read = if is_cut {
+            schedules::pause(source, id, obstacle).await?
+        } else {
+            schedules::describe(source, id).await?
+        };
+        let Some(mut schedule) = read else { return Ok(None) };
+        if let Some(obstacle) = obstacle {
+            obstacle.require_paused_by_user(&schedule)?;
         }
-        let read = if is_cut { schedules::pause(source, id).await? } else { schedules::describe(source, id).await? };
-        let Some(mut schedule) = read else { return Ok(Ok(None)) };
         if is_cut && !source.is_everstep() {
             schedules::add_statuses(source, &mut schedule).await?;
         }
@@ -181,10 +184,10 @@ async fn copy_schedule(
             copier.migration.target.call(trial).await?;
         }
         let lost_actions = if is_needed { schedules::lost_actions(source, id, &schedule).await? } else { None };
-        anyhow::Ok(Ok(Some(Sent { schedule, lacks_outcome, lacks_format, lost_actions })))
+        anyhow::Ok(Some(Sent { schedule, lacks_outcome, lacks_format, lost_actions }))
     };
     let copied = match copied.await {
-        Ok(outcome) => outcome,
+        Ok(sent) => Ok(sent),
         Err(error) if error.is::<schedules::Refused>() => Err(error.to_string()),
         Err(error) => match error.downcast_ref::<Failed>().filter(|failed| failed.is_about_item()) {
             Some(failed) => Err(failed.status.message().to_owned()),

@@ -163,7 +163,7 @@ async fn prepare(
         (created.successor(), format!("CloseTime IS NULL OR CloseTime >= '{}'", rfc3339(created.copied_until)));
     let trial::Tried { wait, overlapping, running_activity } =
         trial::all(migration, &unsent, Some(created.target.clone()), report).await?;
-    probe::report_chasm(migration, report).await?;
+    probe::report_obstacle(migration, report).await?;
     settings::check_export(migration, report).await?;
     if report.problem_count > 0 && !concessions.leave_refused {
         // The operator may answer with --leave-refused, and must know all that this gives up.
@@ -184,7 +184,7 @@ async fn prepare(
     durable::require_for_seal(source, concessions).await?;
     owner::seal(migration, successor).await?;
     for id in schedules::ids(source).await? {
-        if let Some(schedule) = schedules::pause(source, &id).await? {
+        if let Some(schedule) = schedules::pause(source, &id, None).await? {
             trial::report_waiting_actions(source, &id, &schedule, report).await?;
         }
     }

@@ -9,15 +9,18 @@ use proto::temporal::api::workflowservice::v1::{CreateScheduleRequest, DeleteSch
 use tonic::Code;
 
 use crate::report::{Problem, Report};
+use crate::schedules::Obstacle;
 use crate::server::Failed;
 use crate::{Migration, schedules, turn};
 
 const PREFIX: &str = "everstep-probe-";
 const ON_CHASM: &str = "the target would run it on its CHASM scheduler, which can skip or repeat times, and start nothing after an \
     unpause until it is updated: switch history.enableCHASMSchedulerCreation off for the export";
+const UNREADABLE: &str = "the target does not show the histories of its schedulers, so it could skip or repeat times as it is \
+    resumed there: allow reading them";
 
-/// Reports the source's schedules if the target would run them on its CHASM scheduler.
-pub async fn report_chasm(Migration { source, target, .. }: &Migration, report: &mut Report) -> Result<(), Failed> {
+/// Reports the source's schedules if they could not be resumed safely at the target.
+pub async fn report_obstacle(Migration { source, target, .. }: &Migration, report: &mut Report) -> Result<(), Failed> {
     let ids = schedules::ids(source).await?;
     if ids.is_empty() {
         return Ok(());
@@ -42,8 +45,12 @@ pub async fn report_chasm(Migration { source, target, .. }: &Migration, report: 
         Err(failed) if failed.status.code() == Code::AlreadyExists => {}
         created => drop(created?),
     }
-    if schedules::is_chasm(target, &own).await? {
-        ids.iter().for_each(|id| report.problem(Problem::new("schedule", id, ON_CHASM)));
+    if let Some(obstacle) = Obstacle::of(target, &own).await? {
+        let reason = match obstacle {
+            Obstacle::Chasm => ON_CHASM,
+            Obstacle::UnreadableHistory => UNREADABLE,
+        };
+        ids.iter().for_each(|id| report.problem(Problem::new("schedule", id, reason)));
     }
     // An interrupted command may have left its own.
     let left = schedules::ids(target).await?.into_iter().filter(|id| id.starts_with(PREFIX) && *id != own);
