@@ -116,8 +116,14 @@ class TimedOut(Relay):
 
 
 class WithoutHistory(Relay):
+    """Refuses to read a scheduler's history, except for the first requests."""
+
+    def __init__(self, temporal, answered=0):
+        super().__init__(temporal)
+        self.reads = itertools.count(-answered)
+
     def relay(self, path, request, call):
-        if "GetWorkflowExecutionHistory" in path and b"temporal-sys-scheduler:" in request:
+        if "GetWorkflowExecutionHistory" in path and b"temporal-sys-scheduler:" in request and next(self.reads) >= 0:
             call.abort(grpc.StatusCode.UNIMPLEMENTED, "unknown method")
         return super().relay(path, request, call)
 
@@ -244,13 +250,25 @@ async def so_is_a_users_pause_that_undo_cannot_see(case):
     assert (await case.state()).note == "stop"
 
 
-async def undo_leaves_a_schedule_paused_until_it_can_read_that_history(case):
+async def a_schedule_stays_paused_until_that_history_can_be_read(case):
     await case.pause()
-    with WithoutHistory(case.source) as relay:
-        refusal = await Commands(case.target, relay, case.namespace, TRUST).run(*UNDO, code=1)
-    assert '"job" is not resumed' in refusal and "uncertain:" not in refusal and (await case.state()).paused
+    for step, answered in (([*FINISH, "--leave-refused"], 0), (UNDO, 0), (UNDO, 2)):
+        with WithoutHistory(case.source, answered) as relay:
+            refusal = await Commands(case.target, relay, case.namespace, TRUST).run(*step, code=1)
+        assert '"job" is not resumed' in refusal and "uncertain:" not in refusal and (await case.state()).paused
     await case.commands.run(*UNDO)
     await case.assert_each_time_has_run_once()
+
+
+async def finish_names_a_pause_that_a_user_has_taken_over_unseen(case):
+    await case.pause()
+    await case.schedule.describe()  # Temporal would drop a request that it has not handled before the next.
+    await case.schedule.pause(note="stop")
+    await asyncio.sleep(EVERY.seconds)
+    with WithoutHistory(case.source) as relay:
+        commands = Commands(case.target, relay, case.namespace, TRUST)
+        assert UNREADABLE in await commands.run(*FINISH, code=1)
+        await commands.run(*FINISH, ACKNOWLEDGE)
 
 
 async def without_that_history_a_schedule_moves_only_if_its_user_has_paused_it(case):
@@ -1531,7 +1549,8 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         a_failure_of_the_scheduler_during_the_backfill_is_named,
         so_is_a_backfill_that_undo_cannot_follow,
         so_is_a_users_pause_that_undo_cannot_see,
-        undo_leaves_a_schedule_paused_until_it_can_read_that_history,
+        a_schedule_stays_paused_until_that_history_can_be_read,
+        finish_names_a_pause_that_a_user_has_taken_over_unseen,
         without_that_history_a_schedule_moves_only_if_its_user_has_paused_it,
         a_move_back_repeats_no_time_that_everstep_delays_more,
         a_further_move_repeats_no_time_that_everstep_delays_more,

@@ -1,12 +1,14 @@
 //! Finds the times that a schedule on Temporal has missed because of a migration, and what cannot be known about them.
 
+use anyhow::ensure;
 use proto::temporal::api::schedule::v1::ScheduleInfo;
 
 use super::jitter::{self, Fate};
 use super::requests::Requests;
 use super::timing::{self, Update};
 use super::{
-    LAG_MAX, Pause, Schedule, Span, before_delayed, buffer, overlap, overtaken_since, scheduler, taken_over, times,
+    LAG_MAX, Pause, Refused, Schedule, Span, before_delayed, buffer, overlap, overtaken_since, scheduler, taken_over,
+    times,
 };
 use crate::server::Server;
 use crate::{now, rfc3339, time_of, uncertain};
@@ -45,6 +47,7 @@ pub async fn in_pause(server: &Server, id: &str, schedule: &Schedule, pause: Pau
     let mut is_backfilled = false;
     let backfilled = scheduler::backfilled_by_users(server, id, pause.time).await?;
     if backfilled.is_none() {
+        ensure!(!server.requires_histories, not_resumed(server, id));
         name_unreadable(server, id).await?;
     }
     for (from, to) in backfilled.unwrap_or_default() {
@@ -71,6 +74,14 @@ pub async fn in_pause(server: &Server, id: &str, schedule: &Schedule, pause: Pau
     let since = rfc3339(after);
     uncertain::name(server, format!("the schedule {id:?} skips the times of its pause from {since} on, because a user has {change} then: {BACKFILL}")).await?;
     Ok(vec![(until, until)])
+}
+
+pub fn not_resumed(server: &Server, id: &str) -> Refused {
+    Refused(format!(
+        "the schedule {id:?} is not resumed, because it could skip or repeat times while {server} does not show its scheduler's \
+         history: leave its pause and its note alone, allow reading that and run the command again, or accept the risk with \
+         --acknowledge-uncertain"
+    ))
 }
 
 /// Names a schedule that a migration may have paused, and whose scheduler's history cannot be read.

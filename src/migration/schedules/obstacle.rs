@@ -7,7 +7,7 @@ use proto::temporal::api::workflowservice::v1::{
 use super::{Refused, Schedule, scheduler};
 use crate::server::{Failed, Server};
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Obstacle {
     Chasm,
     /// Only the scheduler's history shows when a pause has taken effect, and what users have done meanwhile.
@@ -16,10 +16,16 @@ pub enum Obstacle {
 
 impl Obstacle {
     pub async fn of(server: &Server, id: &str) -> Result<Option<Self>, Failed> {
+        if server.is_everstep() {
+            return Ok(None);
+        }
         if scheduler::is_chasm(server, id).await? {
             return Ok(Some(Self::Chasm));
         }
-        Ok(is_history_unreadable(server, id).await?.then_some(Self::UnreadableHistory))
+        match read_both_ends(server, id).await {
+            Err(failed) if failed.is_unreadable_history() => Ok(Some(Self::UnreadableHistory)),
+            read => read.map(|()| None),
+        }
     }
 
     /// Refuses a schedule that a migration would have to pause, or has paused.
@@ -31,18 +37,19 @@ impl Obstacle {
             Self::Chasm => ("it runs on Temporal's CHASM scheduler", ""),
             Self::UnreadableHistory => ("its scheduler's history cannot be read", "allow reading that, or "),
         };
-        Err(Refused(format!(
-            "{cause}, so a migration's pause could skip or repeat times: {remedy}pause it yourself and let its workflows end, \
-             then unpause and backfill it at the target"
-        )))
+        // A user's pause would replace the note, which tells what the schedule has yet to make up for.
+        let last_resort = match schedule.has_note() {
+            true => "run `undo`, because an earlier command has paused it",
+            false => {
+                "pause it yourself and let its workflows end, then unpause it at the target and backfill it from its last action on"
+            }
+        };
+        Err(Refused(format!("{cause}, so a migration's pause could skip or repeat times: {remedy}{last_resort}")))
     }
 }
 
-/// Returns whether the server refuses to show the history of a schedule's workflow, in either direction.
-pub async fn is_history_unreadable(server: &Server, id: &str) -> Result<bool, Failed> {
-    if server.is_everstep() {
-        return Ok(false);
-    }
+/// Reads the first and the last event of a schedule's workflow. A server can allow one of these requests and not the other.
+async fn read_both_ends(server: &Server, id: &str) -> Result<(), Failed> {
     let (namespace, execution) = (server.namespace.clone(), Some(scheduler::run_of(id, String::new())));
     let newest = GetWorkflowExecutionHistoryReverseRequest {
         namespace: namespace.clone(),
@@ -57,8 +64,5 @@ pub async fn is_history_unreadable(server: &Server, id: &str) -> Result<bool, Fa
         skip_archival: true,
         ..Default::default()
     };
-    match tokio::try_join!(server.find(newest), server.find(oldest)) {
-        Err(failed) if failed.is_about_item() => Ok(true),
-        read => read.map(|_| false),
-    }
+    tokio::try_join!(server.call(newest), server.call(oldest)).map(drop)
 }

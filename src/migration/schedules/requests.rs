@@ -190,6 +190,7 @@ impl Requests {
         if server.is_everstep() {
             return Ok(None);
         }
+        let is_latest = run_id.is_empty();
         let mut read = GetWorkflowExecutionHistoryReverseRequest {
             namespace: server.namespace.clone(),
             execution: Some(scheduler::run_of(id, run_id)),
@@ -199,7 +200,9 @@ impl Requests {
         let mut task = Task { number: self.all.last().map_or(0, |request| request.task + 1), ..Default::default() };
         loop {
             let page = match server.call(read.clone()).await {
-                Err(failed) if failed.is_missing() || failed.is_about_item() => return Ok(None),
+                // Retention deletes earlier runs.
+                Err(failed) if failed.is_missing() && !(is_latest && server.requires_histories) => return Ok(None),
+                Err(failed) if failed.is_about_item() && !server.requires_histories => return Ok(None),
                 page => page?,
             };
             let events = page.history.unwrap_or_default().events;

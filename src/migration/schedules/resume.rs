@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use anyhow::bail;
+use anyhow::{bail, ensure};
 use proto::everstep::migration_service::v1::ResumeScheduleRequest;
 use proto::temporal::api::schedule::v1::{BackfillRequest, SchedulePatch, ScheduleState};
 use statemachine::Rule;
@@ -18,7 +18,7 @@ use super::jitter::Delayed;
 use super::note::Steps;
 use super::requests::Requests;
 use super::{
-    LAG_MAX, Pause, Refused, STEPS_MAX, Schedule, Span, Timing, all_times, change, describe, jitter, missed, obstacle,
+    LAG_MAX, Obstacle, Pause, STEPS_MAX, Schedule, Span, Timing, all_times, change, describe, jitter, missed,
     outdated_note, overlap, scheduler, taken_over, times,
 };
 use crate::server::{Failed, Server};
@@ -28,18 +28,32 @@ use crate::{now, rfc3339, uncertain};
 /// Maximum attempts to lower the limit of a running schedule. None succeeds if a request takes longer than its interval.
 const DEDUCTIONS_MAX: usize = 8;
 
-/// Returns whether a migration had paused the schedule, or begun to resume it.
+/// Returns whether a migration had paused the schedule, or begun to resume it. Stops with [`super::Refused`] as soon as its scheduler's
+/// history cannot be read, unless the operator accepts the risk. That loses nothing, because the next command goes on from there.
 pub(super) async fn resume(server: &Server, id: &str) -> anyhow::Result<bool> {
+    let obstacle = Obstacle::of(server, id).await?;
     if server.has(Rule::SuspendedSchedules) {
         // A pause that the command of 0.3.0 has left is no suspension, and goes on below.
         server.find(ResumeScheduleRequest { namespace: server.namespace.clone(), schedule_id: id.into() }).await?;
     } else {
-        require_history(server, id).await?;
         between_times().await;
     }
-    let Some(mut found) = outdated_note::remove(server, id, describe(server, id).await?).await? else {
-        return Ok(false);
-    };
+    let Some(found) = describe(server, id).await? else { return Ok(false) };
+    let is_chasm = obstacle == Some(Obstacle::Chasm);
+    if !found.has_note() || is_chasm || server.acknowledges_uncertain {
+        return take_steps(server, id, found, is_chasm).await;
+    }
+    ensure!(obstacle.is_none(), missed::not_resumed(server, id));
+    match take_steps(&server.requiring_histories(), id, found, is_chasm).await {
+        Err(error) if error.downcast_ref().is_some_and(Failed::is_unreadable_history) => {
+            Err(missed::not_resumed(server, id).into())
+        }
+        resumed => resumed,
+    }
+}
+
+async fn take_steps(server: &Server, id: &str, found: Schedule, is_chasm: bool) -> anyhow::Result<bool> {
+    let Some(mut found) = outdated_note::remove(server, id, Some(found)).await? else { return Ok(false) };
     match jitter::await_gap(server, id, &found).await {
         Err(delayed) if delayed.is::<Delayed>() => return catch_up(server, id, found).await.and(Err(delayed)),
         Ok(true) => found = describe(server, id).await?.unwrap_or(found),
@@ -55,7 +69,7 @@ pub(super) async fn resume(server: &Server, id: &str) -> anyhow::Result<bool> {
     }
     let had_note = found.has_note();
     let mut latest = change::restore(server, id, found).await?;
-    let is_chasm = had_note && scheduler::is_chasm(server, id).await? && describe(server, id).await?.is_some();
+    let is_chasm = had_note && is_chasm && describe(server, id).await?.is_some();
     if is_chasm {
         uncertain::name(server, format!(
             "the schedule {id:?} runs on Temporal's CHASM scheduler, which may skip or repeat times as it is resumed: compare \
@@ -93,21 +107,6 @@ pub(super) async fn resume(server: &Server, id: &str) -> anyhow::Result<bool> {
         };
     }
     bail!("the schedule {id:?} keeps changing, and is not resumed: run the command again")
-}
-
-/// Leaves a schedule as it is while its scheduler's history cannot be read, unless the operator accepts the risk. Waiting loses
-/// nothing, because a later command makes up for the times.
-async fn require_history(server: &Server, id: &str) -> anyhow::Result<()> {
-    if !server.acknowledges_uncertain
-        && obstacle::is_history_unreadable(server, id).await?
-        && describe(server, id).await?.is_some_and(|schedule| schedule.has_note())
-    {
-        bail!(Refused(format!(
-            "the schedule {id:?} is not resumed, because it could skip or repeat times while {server} does not show its \
-             scheduler's history: allow reading that and run the command again, or accept the risk with --acknowledge-uncertain"
-        )));
-    }
-    Ok(())
 }
 
 /// Names a user's update that has crossed the previous step. `has_updated` tells whether anybody has made one since that step.

@@ -153,7 +153,7 @@ async fn readable_since(
         return Ok(Some(Vec::new()));
     }
     match events_since(server, id, since, is_enough).await {
-        Err(failed) if failed.is_about_item() => Ok(None),
+        Err(failed) if failed.is_about_item() && !server.requires_histories => Ok(None),
         read => read,
     }
 }

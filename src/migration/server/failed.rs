@@ -68,6 +68,11 @@ impl Failed {
                 && (self.is_failed_precondition() || self.status.code() == Code::PermissionDenied))
     }
 
+    /// Returns whether the server does not show the history that was asked for.
+    pub fn is_unreadable_history(&self) -> bool {
+        self.method.starts_with("GetWorkflowExecutionHistory") && (self.is_missing() || self.is_about_item())
+    }
+
     /// Returns whether this request's precondition has failed, and not that of the whole command.
     pub fn is_failed_precondition(&self) -> bool {
         self.status.code() == Code::FailedPrecondition && self.status.message() != OTHER_CLUSTER

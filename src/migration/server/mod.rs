@@ -73,6 +73,8 @@ pub struct Server {
     pub lets_schedules_skip: bool,
     /// The operator vouches that nobody sets a limit of a task queue on Temporal while the command replaces it.
     pub replaces_queue_limits: bool,
+    /// A scheduler's history that cannot be read is an error, instead of an unknown that the caller allows for.
+    pub(crate) requires_histories: bool,
     pub(crate) findings: Arc<tokio::sync::Mutex<Findings>>,
     /// This command has found that an earlier one has not ended.
     was_interrupted: Arc<AtomicBool>,
@@ -97,6 +99,10 @@ impl fmt::Display for Server {
 }
 
 impl Server {
+    pub(crate) fn requiring_histories(&self) -> Self {
+        Self { requires_histories: true, ..self.clone() }
+    }
+
     /// Connects to `HOST:PORT`, and finds out what the server is. `rate` limits the requests per second.
     pub async fn connect(
         address: &str,
@@ -127,6 +133,7 @@ impl Server {
             acknowledges_uncertain: false,
             lets_schedules_skip: false,
             replaces_queue_limits: false,
+            requires_histories: false,
             findings: Arc::default(),
             was_interrupted: Arc::default(),
             connected_at: crate::now(),

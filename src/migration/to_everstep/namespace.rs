@@ -14,10 +14,10 @@ use statemachine::Rule;
 
 use super::run::Copier;
 use crate::report::{Problem, Report};
-use crate::schedules::{self, Obstacle, Schedule, Seen};
+use crate::schedules::{self, CheckedBy, Obstacle, Schedule, Seen, Wait};
 use crate::server::{Failed, Server};
 use crate::settings::{self, Names, refusal};
-use crate::{late, runs};
+use crate::{late, runs, uncertain};
 
 #[derive(Default)]
 pub struct Schedules {
@@ -59,10 +59,33 @@ pub async fn copy_schedules(copier: &Copier, names: &mut Names, report: &mut Rep
         return copy_each(copier, &ids, names, report).await;
     }
     if !source.is_everstep() {
+        settle_earlier_pauses(source, &ids, report).await?;
         let pausable = ids.iter().filter(|(_, obstacle)| obstacle.is_none());
         schedules::Paused::record(source, pausable.map(|(id, _)| id)).await?;
     }
     late::watch(source, copy_each(copier, &ids, names, report)).await
+}
+
+/// Ends or names the pauses that earlier commands have left to schedules whose schedulers' histories cannot be read. This command
+/// can neither take such a pause over, nor see that a user has ended it.
+async fn settle_earlier_pauses(
+    source: &Server,
+    all: &[(String, Option<Obstacle>)],
+    report: &mut Report,
+) -> anyhow::Result<()> {
+    let unreadable = all.iter().filter(|(_, obstacle)| *obstacle == Some(Obstacle::UnreadableHistory));
+    let ids = Vec::from_iter(unreadable.map(|(id, _)| id.clone()));
+    if ids.is_empty() {
+        return Ok(());
+    }
+    if !late::can_record(source).await? {
+        report.note(
+            "not checked: whether a user has ended an earlier command's pause of a schedule whose scheduler's history cannot be \
+             read. If an earlier `finish` has left one paused, backfill what has no workflow",
+        );
+    }
+    schedules::resume_all(source, ids, Wait::Briefly, CheckedBy::Operator).await?.require_all()?;
+    Ok(uncertain::require_no_new(source).await?)
 }
 
 async fn copy_each(
