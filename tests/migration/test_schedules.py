@@ -43,6 +43,7 @@ CHANGED = "a user has changed its spec, overlap policy or limit"
 CROSSED = "has crossed this command's, which repeats it"
 OUTDATED = "has written an outdated note"
 UNREADABLE = "does not show the history of the scheduler"
+NO_FURTHER_STEP = 'takes no further step for the schedule "job"'
 FIRST_PATCH, LAST_PATCH = b"Being resumed", b"Resumed by everstep"
 
 
@@ -125,6 +126,17 @@ class WithoutHistory(Relay):
     def relay(self, path, request, call):
         if "GetWorkflowExecutionHistory" in path and b"temporal-sys-scheduler:" in request and next(self.reads) >= 0:
             call.abort(grpc.StatusCode.UNIMPLEMENTED, "unknown method")
+        return super().relay(path, request, call)
+
+
+class WithoutHistoryOncePaused(WithoutHistory):
+    def __init__(self, temporal):
+        super().__init__(temporal)
+        self.reads = itertools.repeat(-1)
+
+    def relay(self, path, request, call):
+        if path.endswith("PatchSchedule"):
+            self.reads = itertools.count()
         return super().relay(path, request, call)
 
 
@@ -255,7 +267,16 @@ async def a_schedule_stays_paused_until_that_history_can_be_read(case):
     for step, answered in (([*FINISH, "--leave-refused"], 0), (UNDO, 0), (UNDO, 2)):
         with WithoutHistory(case.source, answered) as relay:
             refusal = await Commands(case.target, relay, case.namespace, TRUST).run(*step, code=1)
-        assert '"job" is not resumed' in refusal and "uncertain:" not in refusal and (await case.state()).paused
+        assert NO_FURTHER_STEP in refusal and "uncertain: " not in refusal and (await case.state()).paused
+    await case.commands.run(*UNDO)
+    await case.assert_each_time_has_run_once()
+
+
+async def finish_hands_nothing_over_if_that_history_is_hidden_from_the_pause_on(case):
+    await case.create()
+    with WithoutHistoryOncePaused(case.source) as relay:
+        report = await Commands(case.target, relay, case.namespace, TRUST).run(*FINISH, code=1)
+    assert "a history cannot be read" in str(report)
     await case.commands.run(*UNDO)
     await case.assert_each_time_has_run_once()
 
@@ -280,8 +301,8 @@ async def without_that_history_a_schedule_moves_only_if_its_user_has_paused_it(c
 async def an_export_is_refused_without_that_history(case):
     await case.create()
     with WithoutHistory(case.temporal) as relay:
-        (problem,) = (await Commands(case.source, relay, case.namespace).run("export finish", code=1))["problems"]
-    assert "does not show the histories" in problem["reason"]
+        refusal = await Commands(case.source, relay, case.namespace).run("export finish", "--leave-refused", code=1)
+    assert "does not show the histories" in refusal
     await case.assert_each_time_has_run_once()
 
 
@@ -294,6 +315,8 @@ async def verify_names_such_a_failure_after_an_export(case):
         relay.is_due = True
         commands = Commands(case.source, relay, case.namespace)
         assert "may repeat or skip times" in str(await commands.run("export verify", code=1))
+    with WithoutHistory(case.temporal) as relay:
+        assert UNREADABLE in str(await Commands(case.source, relay, case.namespace).run("export verify", code=1))
 
 
 async def an_export_skips_no_time_with_jitter(case):
@@ -1550,6 +1573,7 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         so_is_a_backfill_that_undo_cannot_follow,
         so_is_a_users_pause_that_undo_cannot_see,
         a_schedule_stays_paused_until_that_history_can_be_read,
+        finish_hands_nothing_over_if_that_history_is_hidden_from_the_pause_on,
         finish_names_a_pause_that_a_user_has_taken_over_unseen,
         without_that_history_a_schedule_moves_only_if_its_user_has_paused_it,
         a_move_back_repeats_no_time_that_everstep_delays_more,

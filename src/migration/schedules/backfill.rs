@@ -10,9 +10,9 @@ use proto::temporal::api::schedule::v1::ScheduleActionResult;
 use statemachine::time::MINUTE;
 use tokio::time::sleep;
 
-use super::missed::BACKFILL;
+use super::missed::{self, BACKFILL};
 use super::requests::{Request, Requests};
-use super::{LAG_MAX, Schedule, all_times, describe, jitter, scheduler};
+use super::{LAG_MAX, Obstacle, Schedule, all_times, describe, jitter, scheduler};
 use crate::report::{Problem, Report};
 use crate::server::{Failed, Server};
 use crate::{now, rfc3339, time_of, uncertain};
@@ -88,6 +88,10 @@ pub async fn verify(
     report: &mut Report,
 ) -> Result<(), Failed> {
     let (unchecked, advice) = match Backfills::read(server, id, cut - LAG_MAX).await? {
+        None if Obstacle::of(server, id).await? == Some(Obstacle::UnreadableHistory) => {
+            report.uncertain(Problem::new("schedule", id, missed::unreadable(server, id)));
+            return Ok(());
+        }
         None => ("no longer shows how it has started", ""),
         Some(backfills) => match backfills.finding(server, id) {
             Some(finding) => {

@@ -78,20 +78,23 @@ pub async fn in_pause(server: &Server, id: &str, schedule: &Schedule, pause: Pau
 
 pub fn not_resumed(server: &Server, id: &str) -> Refused {
     Refused(format!(
-        "the schedule {id:?} is not resumed, because it could skip or repeat times while {server} does not show its scheduler's \
-         history: leave its pause and its note alone, allow reading that and run the command again, or accept the risk with \
-         --acknowledge-uncertain"
+        "this command takes no further step for the schedule {id:?}, which may still be paused, because {server} does not show \
+         its scheduler's history. Do not unpause or backfill it yourself: allow reading that history and run the command again. \
+         With --acknowledge-uncertain, the command resumes it at the risk of skipped or repeated times, and names it as uncertain"
     ))
 }
 
 /// Names a schedule that a migration may have paused, and whose scheduler's history cannot be read.
 pub async fn name_unreadable(server: &Server, id: &str) -> anyhow::Result<()> {
-    let finding = format!(
+    uncertain::name(server, unreadable(server, id)).await
+}
+
+pub fn unreadable(server: &Server, id: &str) -> String {
+    format!(
         "{server} does not show the history of the scheduler of {id:?}. That schedule may repeat or skip times of the \
          migration's pause, as after a delayed request or a user's backfill, pause or unpause: look for workflows that have run \
          twice, and {BACKFILL}"
-    );
-    uncertain::name(server, finding).await
+    )
 }
 
 /// Returns the times that the server has skipped since `after`, before it has handled the end of the pause, and how many actions

@@ -41,7 +41,7 @@ impl Obstacle {
         let last_resort = match schedule.has_note() {
             true => "run `undo`, because an earlier command has paused it",
             false => {
-                "pause it yourself and let its workflows end, then unpause it at the target and backfill it from its last action on"
+                "pause it yourself and let its workflows end, then unpause it at the target and backfill the times after its last action"
             }
         };
         Err(Refused(format!("{cause}, so a migration's pause could skip or repeat times: {remedy}{last_resort}")))

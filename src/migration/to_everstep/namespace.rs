@@ -165,6 +165,8 @@ async fn copy_schedule(
     attributes: &BTreeMap<String, i32>,
 ) -> anyhow::Result<Result<Option<Sent>, String>> {
     let (source, is_cut) = (&copier.migration.source, copier.quiet_since.is_some());
+    // Only the history shows a user's request that Temporal has dropped for the pause.
+    let source = &if is_cut && obstacle.is_none() { source.requiring_histories() } else { source.clone() };
     let copied = async {
         let read = if is_cut {
             schedules::pause(source, id, obstacle).await?
@@ -212,9 +214,10 @@ async fn copy_schedule(
     let copied = match copied.await {
         Ok(sent) => Ok(sent),
         Err(error) if error.is::<schedules::Refused>() => Err(error.to_string()),
-        Err(error) => match error.downcast_ref::<Failed>().filter(|failed| failed.is_about_item()) {
-            Some(failed) => Err(failed.status.message().to_owned()),
-            None => return Err(error),
+        Err(error) => match error.downcast_ref::<Failed>() {
+            Some(failed) if failed.is_unreadable_history() => Err(format!("a history cannot be read: {failed}")),
+            Some(failed) if failed.is_about_item() => Err(failed.status.message().to_owned()),
+            _ => return Err(error),
         },
     };
     if !matches!(copied, Ok(Some(_))) {

@@ -1,5 +1,6 @@
 //! Finds out which scheduler Temporal gives a new schedule. Nothing tells that beforehand, so this creates one that does nothing.
 
+use anyhow::ensure;
 use everstep_base::client::MIGRATION_CLIENT;
 use proto::temporal::api::common::v1::WorkflowType;
 use proto::temporal::api::schedule::v1::{Schedule, ScheduleAction, schedule_action::Action};
@@ -10,17 +11,14 @@ use tonic::Code;
 
 use crate::report::{Problem, Report};
 use crate::schedules::Obstacle;
-use crate::server::Failed;
 use crate::{Migration, schedules, turn};
 
 const PREFIX: &str = "everstep-probe-";
 const ON_CHASM: &str = "the target would run it on its CHASM scheduler, which can skip or repeat times, and start nothing after an \
     unpause until it is updated: switch history.enableCHASMSchedulerCreation off for the export";
-const UNREADABLE: &str = "the target does not show the histories of its schedulers, so it could skip or repeat times as it is \
-    resumed there: allow reading them";
 
-/// Reports the source's schedules if they could not be resumed safely at the target.
-pub async fn report_obstacle(Migration { source, target, .. }: &Migration, report: &mut Report) -> Result<(), Failed> {
+/// Reports the source's schedules if the target would run them on its CHASM scheduler, and fails if it hides their histories.
+pub async fn report_obstacle(Migration { source, target, .. }: &Migration, report: &mut Report) -> anyhow::Result<()> {
     let ids = schedules::ids(source).await?;
     if ids.is_empty() {
         return Ok(());
@@ -45,12 +43,9 @@ pub async fn report_obstacle(Migration { source, target, .. }: &Migration, repor
         Err(failed) if failed.status.code() == Code::AlreadyExists => {}
         created => drop(created?),
     }
-    if let Some(obstacle) = Obstacle::of(target, &own).await? {
-        let reason = match obstacle {
-            Obstacle::Chasm => ON_CHASM,
-            Obstacle::UnreadableHistory => UNREADABLE,
-        };
-        ids.iter().for_each(|id| report.problem(Problem::new("schedule", id, reason)));
+    let obstacle = Obstacle::of(target, &own).await?;
+    if obstacle == Some(Obstacle::Chasm) {
+        ids.iter().for_each(|id| report.problem(Problem::new("schedule", id, ON_CHASM)));
     }
     // An interrupted command may have left its own.
     let left = schedules::ids(target).await?.into_iter().filter(|id| id.starts_with(PREFIX) && *id != own);
@@ -58,5 +53,10 @@ pub async fn report_obstacle(Migration { source, target, .. }: &Migration, repor
         let identity = MIGRATION_CLIENT.into();
         target.find(DeleteScheduleRequest { namespace: namespace.clone(), schedule_id, identity }).await?;
     }
+    ensure!(
+        obstacle != Some(Obstacle::UnreadableHistory) || target.acknowledges_uncertain,
+        "{target} does not show the histories of its schedulers, so schedules could skip or repeat times as they are resumed \
+         there: allow reading them, or accept the risk with --acknowledge-uncertain"
+    );
     Ok(())
 }
