@@ -1452,6 +1452,24 @@ async def a_users_pause_that_crosses_a_killed_undo_is_repeated(case, then=None):
     assert await case.state() == sdk.ScheduleState("stop", paused=True)
 
 
+async def a_users_pause_does_not_hide_a_backfill_that_a_killed_finish_has_displaced(case):
+    async def has_run():
+        return (await case.times()).count(displaced)
+
+    busy, displaced = datetime(2020, 1, 1, tzinfo=UTC), datetime(2021, 1, 1, tzinfo=UTC)
+    await case.create()
+    async with case.killed(FINISH, "PatchSchedule"):
+        # A busy scheduler gets the next two patches in one task, and drops the first.
+        await case.schedule.backfill(sdk.ScheduleBackfill(busy, busy + 9 * EVERY))
+        await asyncio.sleep(0.01)
+        await case.schedule.backfill(sdk.ScheduleBackfill(displaced - EVERY / 2, displaced))
+    await case.schedule.describe()  # Temporal would drop a request that it has not handled before the next.
+    await case.schedule.pause(note="stop")
+    await (await case.commands.start(*UNDO)).communicate()  # It names the times of the pause, if there were any.
+    assert await eventually(has_run) == 1
+    assert await case.state() == sdk.ScheduleState("stop", paused=True)
+
+
 async def an_update_that_crosses_a_killed_undo_is_named(case):
     await case.pause()
     async with case.killed(UNDO, "PatchSchedule", FIRST_PATCH):
@@ -1652,6 +1670,7 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         a_pause_that_crosses_the_backfill_hides_no_skipped_time,
         finish_stops_if_a_user_unpauses_after_the_last_pass,
         so_does_it_if_a_users_backfill_waits_then,
+        a_users_pause_does_not_hide_a_backfill_that_a_killed_finish_has_displaced,
         an_update_that_crosses_a_killed_undo_is_named,
         a_schedule_that_is_created_anew_as_paused_stays_so,
         a_users_pause_outlasts_a_repeated_request,

@@ -70,19 +70,8 @@ async fn repeat_lost(
     if read.has_note() {
         outdated_note::name_overwritten(server, id, requests).await?;
     }
-    if let Some((dropped, mut lost)) = requests.lost_patch() {
-        if dropped.may_have_run && scheduler::adds_actions(&lost) {
-            let finding = format!(
-                "{server} may have dropped a user's trigger or backfill of the schedule {id:?} for this command's request: repeat \
-                 it if it has no workflow"
-            );
-            uncertain::name(server, finding).await?;
-            lost = SchedulePatch { unpause: lost.unpause, ..Default::default() };
-        } else {
-            name_repetition(server, id).await?;
-        }
-        request(server, id, lost, &dropped.repeated_identity(), &dropped.time.to_string()).await?;
-        read = describe(server, id).await?.unwrap_or(read);
+    if let Some(repeated) = repeat_dropped(server, id, requests).await? {
+        read = repeated;
     }
     if read.is_paused_by_user() {
         return Ok(Some(read));
@@ -101,10 +90,29 @@ async fn repeat_lost(
     send(server, id, &read, SchedulePatch { pause, ..Default::default() }).await
 }
 
+/// Repeats a user's patch that Temporal has dropped for the migration's latest, and returns the schedule as it is then. The migration's
+/// next patch would hide that one.
+pub async fn repeat_dropped(server: &Server, id: &str, requests: &Requests) -> anyhow::Result<Option<Schedule>> {
+    let Some((dropped, mut lost)) = requests.lost_patch() else { return Ok(None) };
+    if dropped.may_have_run && scheduler::adds_actions(&lost) {
+        let finding = format!(
+            "{server} may have dropped a user's trigger or backfill of the schedule {id:?} for this command's request: repeat it \
+             if it has no workflow"
+        );
+        uncertain::name(server, finding).await?;
+        lost = SchedulePatch { unpause: lost.unpause, ..Default::default() };
+    } else {
+        name_repetition(server, id).await?;
+    }
+    request(server, id, lost, &dropped.repeated_identity(), &dropped.time.to_string()).await?;
+    Ok(describe(server, id).await?)
+}
+
 async fn name_repetition(server: &Server, id: &str) -> anyhow::Result<()> {
     let finding = format!(
-        "a user's request to the schedule {id:?} has crossed this command's, which repeats it and may cross a further one: see that \
-         the schedule is paused or not as its users want, and has their triggers and backfills"
+        "a user's request to the schedule {id:?} has crossed this command's, which repeats it and may cross a further one: once \
+         `finish` or `undo` has succeeded, see that the schedule is paused or not as its users want, and has their triggers and \
+         backfills"
     );
     uncertain::name(server, finding).await
 }

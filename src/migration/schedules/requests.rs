@@ -312,7 +312,8 @@ impl Requests {
     pub fn lost_patch(&self) -> Option<(&Request, SchedulePatch)> {
         let dropped = self.dropped(false)?;
         let mut lost = SchedulePatch { pause: String::new(), ..dropped.patch.clone() };
-        if self.last_own_patch()?.state.is_some() {
+        let (own, later) = self.last(|it| it.is_own() && !it.is_update)?;
+        if own.state.is_some() || later.iter().any(|it| !it.is_own() && !it.is_dropped && it.state.is_some()) {
             lost.unpause.clear();
         }
         let is_repeated =

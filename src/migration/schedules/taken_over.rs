@@ -33,6 +33,7 @@ pub async fn name(server: &Server, id: &str, schedule: &Schedule, had_note: bool
         }
         return Ok(None);
     };
+    change::repeat_dropped(server, id, &requests).await?;
     let Some((own, later)) = requests.last(is_own) else { return Ok(None) };
     if let Some(finding) = outdated_note::find_in(id, &requests) {
         uncertain::name(server, finding).await?;
