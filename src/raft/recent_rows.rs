@@ -12,19 +12,22 @@ use crate::storage::ReadView;
 
 /// Maximum size of each of the cache's two generations.
 const BYTES_MAX: usize = 2 << 20;
-/// The cached tables: those whose rows are usually read again soon after a write. Every entry reads `Overrides`, so
-/// those rows are cached after a read too.
-const TABLES: [Table; 9] = [
+/// The tables whose rows are usually read again soon after a write.
+const READ_AFTER_WRITE: [Table; 7] = [
     Table::Current,
     Table::Run,
     Table::Activity,
     Table::ActivityId,
     Table::Visible,
     Table::ShardTime,
-    Table::Overrides,
-    Table::Fence,
     Table::HolderCount,
 ];
+/// The tables that most entries read and few write. Their rows are cached after a read too.
+const READ_OFTEN: [Table; 4] = [Table::Overrides, Table::Fence, Table::Quarantine, Table::QueueVersions];
+
+fn is_in(tables: &[Table], key: &[u8]) -> bool {
+    key.get(2).is_some_and(|table| tables.iter().any(|known| *known as u8 == *table))
+}
 
 /// Values by key; `None` for a deleted row.
 type Rows = HashMap<Vec<u8>, Option<Vec<u8>>>;
@@ -42,7 +45,7 @@ impl RecentRows {
     /// Caches rows as the store has them now. Of two with one key, the later counts.
     pub(super) fn keep(&mut self, rows: impl IntoIterator<Item = (Vec<u8>, Option<Vec<u8>>)>) {
         for (key, value) in rows {
-            if !key.get(2).is_some_and(|table| TABLES.iter().any(|known| *known as u8 == *table)) {
+            if !is_in(&READ_AFTER_WRITE, &key) && !is_in(&READ_OFTEN, &key) {
                 continue;
             }
             let size = key.len() + value.as_ref().map_or(0, Vec::len);
@@ -77,7 +80,7 @@ impl Kv for CurrentRows<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Fault> {
         match self.recent.get(key) {
             Some(value) => Ok(value.clone()),
-            None if [Table::Overrides, Table::Fence].iter().any(|table| key.get(2) == Some(&(*table as u8))) => {
+            None if is_in(&READ_OFTEN, key) => {
                 let value = self.stored.get(key)?;
                 self.missed.borrow_mut().insert(key.into(), value.clone());
                 Ok(value)
