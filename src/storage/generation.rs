@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use everstep_base::simulation;
 use parking_lot::{Mutex, RwLock};
 use rocksdb::{DB, Options};
+use statemachine::tables::{Access, ShardRow};
 
 use super::database::Database;
 use super::deleted_bytes::DeletedBytes;
@@ -25,6 +26,8 @@ pub(super) struct Generation {
     pub(super) queue_heads: QueueHeads,
     pub(super) deleted: DeletedBytes,
     pub(super) own_slots: RwLock<Option<OwnSlots>>,
+    /// The access in the shard row that was written last, and the sequence number from which it has been the same.
+    pub(super) access: RwLock<Option<(Access, u64)>>,
     pub(super) waits: Arc<DiskWaits>,
     /// The highest number of a file that had no checksum and was never verified when the database was opened.
     pub(super) last_unchecked: Option<u64>,
@@ -40,6 +43,7 @@ impl Generation {
             db,
             queue_heads: QueueHeads::default(),
             deleted: DeletedBytes::default(),
+            access: RwLock::default(),
             waits: Arc::default(),
             last_unchecked: None,
             disk: Mutex::new(DiskState::Enough),
@@ -68,6 +72,14 @@ impl Generation {
         let db = DB::open_for_read_only(&Options::default(), &directory, false)
             .map_err(|error| StoreError::io("opening a state store", error))?;
         Self::new(OpenDatabases::default().add(db), directory)
+    }
+
+    /// Notes the shard row of the batch that begins at `sequence`. Call it before that batch is written.
+    pub(super) fn note_shard_row(&self, value: Option<&[u8]>, sequence: u64) {
+        let access = value.and_then(|value| ShardRow::decode(value).ok()).map(|row| row.access);
+        if self.access.read().map(|(known, _)| known) != access {
+            *self.access.write() = access.map(|access| (access, sequence));
+        }
     }
 
     /// Adapts compactions to the free disk space. While space is short, every flush is compacted, so that deletions

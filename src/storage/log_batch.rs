@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use rocksdb::{DB, WriteBatch, WriteOptions};
+use rocksdb::{DB, WriteBatch};
 
 use super::large_entries::{self, LargeEntries};
 use super::log_rows::{self, ENTRIES, Field, META, family};
@@ -47,9 +47,7 @@ pub(super) fn write(
     if kinds.purges {
         failpoint::hit("log.before_purge").map_err(io)?;
     }
-    let mut options = WriteOptions::default();
-    options.set_memtable_insert_hint_per_batch(true);
-    db.write_opt(batch, &options).map_err(io)?;
+    db.write(batch).map_err(io)?;
     if kinds.entries > 0 {
         failpoint::hit("log.after_append").map_err(io)?;
     }

@@ -143,7 +143,8 @@ pub fn decode_log_id(value: &[u8]) -> Result<LogId, StoreError> {
 }
 
 fn encode_numbers(numbers: &[u64]) -> Vec<u8> {
-    let mut value = vec![VERSION];
+    let mut value = Vec::with_capacity(1 + size_of_val(numbers));
+    value.push(VERSION);
     for number in numbers {
         value.extend_from_slice(&number.to_be_bytes());
     }

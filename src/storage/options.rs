@@ -167,7 +167,11 @@ impl Resources {
 
     /// Returns the options of the log's column families, whose writer is never stalled.
     pub(super) fn log_family_options(&self) -> Options {
-        let mut options = self.common_options(self.config.table_files / 4);
+        // Keys begin with their shard, and ascend within it. So an insert can go on from that shard's last one.
+        let hinted = self
+            .common_options(self.config.table_files / 4)
+            .get_options_from_string("memtable_insert_with_hint_prefix_extractor=capped:4");
+        let mut options = hinted.expect("RocksDB has this option");
         options.set_write_buffer_size((self.config.write_buffers_bytes / 6).min(16 << 20));
         options.set_max_write_buffer_number(6);
         options.set_level_zero_file_num_compaction_trigger(8);

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use rocksdb::ReadOptions;
 use sha2::{Digest, Sha256};
 use statemachine::kv::Visit;
+use statemachine::tables::{self, Access};
 use statemachine::{Fault, Kv, split};
 
 use super::generation::Generation;
@@ -47,6 +48,15 @@ impl ReadView {
             .on_disk(|| self.frozen.borrow_dependent().get(META_APPLIED))
             .map_err(|error| StoreError::io("reading a state store", error))?;
         value.map(|value| log_rows::decode_log_id(&value)).transpose()
+    }
+
+    /// Returns the access in the shard's row. Every read checks it, so the row is read only if the access may differ from the latest.
+    pub fn access(&self) -> Result<Access, Fault> {
+        let latest = *self.frozen.borrow_owner().access.read();
+        match latest {
+            Some((access, since)) if since <= self.frozen.borrow_dependent().sequence_number() => Ok(access),
+            _ => Ok(tables::shard_row(self)?.access),
+        }
     }
 
     /// Returns a SHA-256 hash over all rows of the state machine. Replicas with the same applied index have the same hash.

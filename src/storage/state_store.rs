@@ -170,7 +170,6 @@ impl StateStore {
         }
         let mut options = WriteOptions::default();
         options.disable_wal(true);
-        options.set_memtable_insert_hint_per_batch(true);
         if cfg!(feature = "bug-apply-nonatomic") {
             // Planted bug: last-applied is written on its own, just before the rows.
             let applied = log_rows::encode_log_id(applied);
@@ -183,6 +182,10 @@ impl StateStore {
         let sequence = generation.db.latest_sequence_number() + 1;
         for (key, _) in rows.iter().filter(|(_, value)| value.is_some()) {
             generation.queue_heads.add(key.as_ref(), sequence);
+        }
+        let shard_row_key = tables::shard_row_key();
+        if let Some((_, value)) = rows.iter().rfind(|(key, _)| key.as_ref() == shard_row_key) {
+            generation.note_shard_row(value.as_ref().map(B::as_ref), sequence);
         }
         let deleted = rows.iter().filter(|(_, value)| value.is_none()).map(|(key, _)| key.as_ref());
         generation.deleted.count(&generation.db, deleted, bytes);

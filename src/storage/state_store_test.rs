@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use proto::everstep::peer::v1::HashFunction;
-use statemachine::tables::{ShardRow, put_shard_row};
+use statemachine::tables::{Access, ShardRow, put_shard_row};
 use statemachine::{Format, Kv, Txn};
 
 use super::test_disk::TestDisk;
@@ -365,4 +365,30 @@ fn a_damaged_name_of_the_live_generation_is_refused_and_deletes_nothing() {
     }
     fs_err::write(&path, live).expect("mended");
     assert_eq!(open(directory.path()).progress().applied, Some(id(1)));
+}
+
+#[test]
+fn a_read_view_keeps_the_access_of_its_time() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let store = open(directory.path());
+    let (sealed, retired) =
+        (Access { seal_number: 1, ..Access::default() }, Access { is_retired: true, ..Access::default() });
+    let mut views = vec![(store.read_view(), Access::default())];
+    for (index, access) in (1..).zip([sealed, sealed, Access::default(), sealed, retired]) {
+        let rows = store.read_view();
+        let mut txn = Txn::new(&rows);
+        put_shard_row(&mut txn, ShardRow { time: index as i64, format: Format::NEWEST, access, lost_at: 0 });
+        store
+            .write(
+                txn.into_writes().iter().map(|(key, value)| (key, value.as_ref())),
+                id(index),
+                Default::default(),
+                100,
+            )
+            .expect("rows are taken");
+        views.push((store.read_view(), access));
+        for (view, access) in &views {
+            assert_eq!(view.access().expect("readable"), *access, "after entry {index}");
+        }
+    }
 }

@@ -17,7 +17,6 @@ use statemachine::op::change_shards::Step;
 use statemachine::op::op::Kind;
 use statemachine::split::{self, layout};
 use statemachine::state::{Loss, SlotRange, Split};
-use statemachine::tables;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{Rows, pacing};
@@ -240,7 +239,7 @@ async fn retire(server: &Server, group: &Group) -> anyhow::Result<()> {
     } else if let Some(split) =
         rows.planned_split.clone().filter(|split| split.parent == shard && rows.is_settled(shard))
     {
-        let (status, has_slots) = (group.status(), tables::shard_row(&group.read_view())?.access.slots.is_some());
+        let (status, has_slots) = (group.status(), group.read_view().access()?.slots.is_some());
         let are_all_ready = status.voters.difference(&server.up_to_date_followers(&status)).count() == 1;
         if has_slots && are_all_ready && obstacle(&server.latest_status(), &split).is_none() {
             let _paused = group.outbound.pause().await;

@@ -204,8 +204,7 @@ impl Directory {
 
     /// Returns whether this node's replica has applied the end of a split shard.
     pub fn is_retired(&self, shard: u32) -> bool {
-        self.group(shard)
-            .is_some_and(|group| tables::shard_row(&group.read_view()).is_ok_and(|row| row.access.is_retired))
+        self.group(shard).is_some_and(|group| group.read_view().access().is_ok_and(|access| access.is_retired))
     }
 
     pub(crate) fn has_slot_map(&self) -> bool {

@@ -358,7 +358,7 @@ fn millis_until(time: Instant) -> u32 {
 }
 
 fn owns(rows: &ReadView, slot: Option<u32>) -> bool {
-    tables::shard_row(rows).map_or(true, |row| row.access.serves(slot))
+    rows.access().map_or(true, |access| access.serves(slot))
 }
 
 fn decode<M: Message + Default>(encoded: Bytes) -> Result<M, FetchError> {

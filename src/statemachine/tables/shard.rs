@@ -71,7 +71,8 @@ impl ShardRow {
     /// format 1 does not open the shard. A restricted access adds nine: flags, the slots and the seal number. The
     /// time of a loss adds those and eight more.
     pub fn encode(self) -> Vec<u8> {
-        let mut value = self.time.to_be_bytes().to_vec();
+        let mut value = Vec::with_capacity(32);
+        value.extend(self.time.to_be_bytes());
         if self.format.has(Rule::FormatIsStored) {
             value.extend(self.format.number().to_be_bytes());
         }
@@ -115,12 +116,16 @@ impl ShardRow {
     }
 }
 
+pub fn shard_row_key() -> Vec<u8> {
+    key(Table::ShardTime)
+}
+
 pub fn shard_row(kv: &dyn Kv) -> Result<ShardRow, Fault> {
-    kv.get(&key(Table::ShardTime))?.map_or(Ok(ShardRow::default()), |bytes| ShardRow::decode(&bytes))
+    kv.get(&shard_row_key())?.map_or(Ok(ShardRow::default()), |bytes| ShardRow::decode(&bytes))
 }
 
 pub fn put_shard_row(txn: &mut Txn<'_>, row: ShardRow) {
-    txn.put(key(Table::ShardTime), row.encode());
+    txn.put(shard_row_key(), row.encode());
 }
 
 /// Returns the time of the last op applied on this shard.

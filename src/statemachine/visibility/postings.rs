@@ -64,7 +64,8 @@ pub fn keys(key: &VisibleKey, row: &Visible) -> Vec<Vec<u8>> {
 
 /// Returns the values that a run is indexed by. The root is left out if it has the run's own workflow id.
 fn terms(list: &ListId, info: &WorkflowExecutionInfo) -> Vec<Term> {
-    let mut terms = vec![Term::new(list, "ExecutionStatus", Posted::Number(info.status.into()))];
+    let mut terms = Vec::with_capacity(8);
+    terms.push(Term::new(list, "ExecutionStatus", Posted::Number(info.status.into())));
     let workflow_id = info.execution.as_ref().map(|run| &run.workflow_id);
     let root = info.root_execution.as_ref().map(|root| &root.workflow_id);
     let texts = [
