@@ -5,6 +5,7 @@
 //! before a patch. The scheduler's history shows that, and the pause is then repeated, as is a trigger or a backfill that Temporal
 //! has dropped for the patch. That can cross a user's next request in turn, so it is named as uncertain.
 
+use std::fmt::Display;
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
@@ -79,7 +80,7 @@ async fn repeat_lost(
     let mut note =
         requests.overwritten_pause().map(|note| if note.is_empty() { "Paused by a user" } else { note }.into());
     if note.is_some() {
-        name_repetition(server, id).await?;
+        name_repetition(server, id, "a user's pause").await?;
     }
     // A failure may have paused the schedule between two patches that unpause it.
     if let Some(since) = requests.own_since().filter(|_| note.is_none() && read.follows_failures() && !read.is_paused())
@@ -102,17 +103,24 @@ pub async fn repeat_dropped(server: &Server, id: &str, requests: &Requests) -> a
         uncertain::name(server, finding).await?;
         lost = SchedulePatch { unpause: lost.unpause, ..Default::default() };
     } else {
-        name_repetition(server, id).await?;
+        name_repetition(server, id, dropped).await?;
     }
     request(server, id, lost, &dropped.repeated_identity(), &dropped.time.to_string()).await?;
-    Ok(describe(server, id).await?)
+    let repeated = describe(server, id).await?;
+    for other in Requests::read(server, id, dropped.time).await?.unwrap_or_default().dropped_with(dropped) {
+        let finding = format!(
+            "{server} has also dropped {other} of the schedule {id:?}, which this command does not repeat: do that yourself, if it \
+             is still wanted"
+        );
+        uncertain::name(server, finding).await?;
+    }
+    Ok(repeated)
 }
 
-async fn name_repetition(server: &Server, id: &str) -> anyhow::Result<()> {
+async fn name_repetition(server: &Server, id: &str, request: impl Display) -> anyhow::Result<()> {
     let finding = format!(
-        "a user's request to the schedule {id:?} has crossed this command's, which repeats it and may cross a further one: once \
-         `finish` or `undo` has succeeded, see that the schedule is paused or not as its users want, and has their triggers and \
-         backfills"
+        "{request} of the schedule {id:?} has crossed this command's request. The command repeats it, and may cross a further one: do not repeat it \
+         yourself, but see that the schedule is paused or not as its users want"
     );
     uncertain::name(server, finding).await
 }

@@ -92,7 +92,7 @@ pub async fn name_unreadable(server: &Server, id: &str) -> anyhow::Result<()> {
 pub fn unreadable(server: &Server, id: &str) -> String {
     format!(
         "{server} does not show the history of the scheduler of {id:?}. That schedule may repeat or skip times of the \
-         migration's pause, as after a delayed request or a user's backfill, pause or unpause: look for workflows that have run \
+         migration's pause, as after a delayed request or a user's request, and may lack a user's trigger: look for workflows that have run \
          twice, and {BACKFILL}"
     )
 }

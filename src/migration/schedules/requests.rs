@@ -3,6 +3,8 @@
 //! Of the patches that reach a scheduler before its next workflow task, it handles only the last one, and likewise of the updates.
 //! So a migration's request can make Temporal drop a user's, and the other way round.
 
+use std::fmt;
+
 use everstep_base::client::MIGRATION_CLIENT;
 use proto::temporal::api::enums::v1::EventType;
 use proto::temporal::api::history::v1::HistoryEvent;
@@ -16,7 +18,7 @@ use statemachine::time::SECOND;
 use super::note::Steps;
 use super::{LAG_MAX, Span, Timing, scheduler};
 use crate::server::{Failed, Server};
-use crate::{now, time_of};
+use crate::{now, rfc3339, time_of};
 
 const PAGE: i32 = 250;
 /// How long before a command's request a user's can arrive without the command seeing it.
@@ -109,6 +111,26 @@ impl Request {
     /// Returns whether it is the migration's, but pauses the schedule for a user or for a failure.
     pub fn is_repeated_pause(&self) -> bool {
         self.is_own() && !self.patch.pause.is_empty() && self.steps().pause.is_none()
+    }
+}
+
+impl fmt::Display for Request {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let kind = match (self.patch.backfill_request.first(), &self.state) {
+            (Some(it), _) => {
+                format!("backfill from {} to {}", rfc3339(time_of(it.start_time)), rfc3339(time_of(it.end_time)))
+            }
+            _ if self.patch.trigger_immediately.is_some() => "trigger".into(),
+            (_, Some(state)) if state.paused => "pause".into(),
+            (_, Some(_)) => "unpause".into(),
+            (None, None) => "request".into(),
+        };
+        write!(
+            formatter,
+            "the {kind} (by {:?} at {})",
+            truncate(&self.identity, IDENTITY_BYTES_MAX),
+            rfc3339(self.time)
+        )
     }
 }
 
@@ -321,6 +343,14 @@ impl Requests {
         (lost != SchedulePatch::default() && !is_repeated).then_some((dropped, lost))
     }
 
+    /// Returns the other patches of users that Temporal has dropped in the same task as `repeated`, or for its repetition.
+    pub fn dropped_with(&self, repeated: &Request) -> Vec<&Request> {
+        let is_it = |it: &Request| it.time == repeated.time && it.patch == repeated.patch;
+        let is_repetition = |it: &Request| it.time >= repeated.time && it.identity == repeated.repeated_identity();
+        let tasks = Vec::from_iter(self.patches().filter(|it| is_it(it) || is_repetition(it)).map(|it| it.task));
+        self.patches().filter(|it| it.is_dropped && !it.is_own() && !is_it(it) && tasks.contains(&it.task)).collect()
+    }
+
     pub fn has_dropped_update(&self) -> bool {
         self.dropped(true).is_some()
     }
@@ -395,6 +425,24 @@ mod tests {
             all.add_event(&HistoryEvent { event_time: Some(timestamp(second as i64 * SECOND)), ..event }, &mut task);
         }
         all.all
+    }
+
+    #[test]
+    fn patches_that_are_dropped_with_a_repeated_one_are_found() {
+        let trigger = |identity: &str| {
+            let input =
+                Some(input(&SchedulePatch { trigger_immediately: Some(Default::default()), ..Default::default() }));
+            let signal =
+                Signaled { signal_name: "patch".into(), input, identity: identity.into(), ..Default::default() };
+            event(Attributes::WorkflowExecutionSignaledEventAttributes(signal))
+        };
+        let tasks = [["a", "b", MIGRATION_CLIENT].as_slice(), &["c", "b (repeated by everstep)"], &["d", "e"]];
+        let end = || [EventType::WorkflowTaskStarted, EventType::WorkflowTaskCompleted].map(of_type);
+        let events = tasks.iter().flat_map(|senders| senders.iter().map(|it| trigger(it)).chain(end()));
+        let requests = Requests { all: read(events.collect()), has_failure: false };
+        let others = requests.dropped_with(requests.dropped(false).expect("b is dropped"));
+        assert_eq!(Vec::from_iter(others.iter().map(|it| it.identity.as_str())), ["c", "a"]);
+        assert!(others[1].to_string().starts_with(r#"the trigger (by "a" at 1970-01-01T00:00:00"#));
     }
 
     #[test]
