@@ -1,6 +1,7 @@
 """Measures how capacity grows with nodes, under `hello` with the Go SDK and workers at every node.
 
 `nodes` compares the busiest of nine nodes with the busiest of three, at the same rate and two shards for each node.
+Both clusters are loaded at the same time, so that the machine's changing speed affects them alike.
 `split` fills the only shard of three nodes with open workflows, and splits it into four under load.
 A failed workflow ends the run, and so does an overloaded machine.
 """
@@ -15,6 +16,7 @@ import signal
 import subprocess
 import sys
 import time
+from collections.abc import Iterator
 
 from bench_fleet import Rounds, Server, cell, everstep, measure, ratio, table
 
@@ -50,23 +52,37 @@ def one_round(server: Server, queues: int, rate: float, seconds: int) -> dict[st
     return report | {"bytes": grown / (rate * len(before) * (WARM_UP_SECONDS + seconds))}
 
 
+@contextlib.contextmanager
+def cluster_of(nodes: int, replicas: str) -> Iterator[Server]:
+    with everstep(os.environ["EVERSTEP"], nodes, ["--shards", str(2 * nodes)]) as server:
+        cluster(server, "survive", "node")
+        cluster(server, "replicas", replicas)
+        yield server
+
+
 def compare_nodes(rate: float, seconds: int, rounds: int) -> None:
-    results: dict[tuple[int, int, str], Rounds] = {}
-    for nodes, replicas in [(3, "voters"), (9, "voters"), (9, "all")] * rounds:
-        with everstep(os.environ["EVERSTEP"], nodes, ["--shards", str(2 * nodes)]) as server:
-            cluster(server, "survive", "node")
-            cluster(server, "replicas", replicas)
+    threes: dict[tuple[int, str], Rounds] = {}
+    nines: dict[tuple[int, str], Rounds] = {}
+    for replicas in ["voters", "all"] * rounds:
+        with (
+            cluster_of(3, "voters") as three,
+            cluster_of(9, replicas) as nine,
+            concurrent.futures.ThreadPoolExecutor() as threads,
+        ):
             for queues in (1, 64):
-                results.setdefault((queues, nodes, replicas), []).append(one_round(server, queues, rate, seconds))
+                loads = [threads.submit(one_round, server, queues, rate, seconds) for server in (three, nine)]
+                for results, load in zip((threes, nines), loads, strict=True):
+                    results.setdefault((queues, replicas), []).append(load.result())
     figures, compared = ["server_cpu_ms", "busiest_cpu_ms", "bytes", "entries", "p50_ms"], ["busiest_cpu_ms", "bytes"]
-    head = ["queues", "nodes", "replicas", "CPU ms of all", "of the busiest", "its bytes", "entries", "p50 ms"]
+    head = ["queues", "replicas", "nodes", "CPU ms of all", "of the busiest", "its bytes", "entries", "p50 ms"]
     rows = (
         [
-            *map(str, case),
+            *map(str, (*case, nodes)),
             *(cell(reports, key) for key in figures),
-            *(ratio(reports, results[case[0], 3, "voters"], key) for key in compared),
+            *(ratio(reports, threes[case], key) for key in compared),
         ]
-        for case, reports in sorted(results.items())
+        for case in sorted(nines)
+        for nodes, reports in [(3, threes[case]), (9, nines[case])]
     )
     print(table([*head, "CPU against three", "bytes against three"], rows), end="")
 
