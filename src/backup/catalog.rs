@@ -22,6 +22,8 @@ use super::ranges::{TimeRange, ago, format_time, missing};
 
 /// Maximum number of snapshot manifests that are read concurrently.
 const READS_MAX: usize = 16;
+/// A backup that is older has stopped, or was set back.
+pub(super) const AGE_MAX: Duration = Duration::from_hours(1);
 
 /// One cluster's objects in a backup storage.
 #[derive(Debug, Clone, Default)]
@@ -52,6 +54,7 @@ pub enum Problem {
     Damaged { shard: usize, path: String },
     MissingMoments(TimeRange),
     Stopped { latest: i64 },
+    NotWritten { since: i64 },
     InTheFuture { latest: i64 },
 }
 
@@ -89,6 +92,12 @@ impl fmt::Display for Problem {
                     format_time(*latest)
                 )
             }
+            Self::NotWritten { since } => write!(
+                f,
+                "{PROGRESS} was last written at {}, so the backup has stopped while the cluster's time was ahead, or the \
+                 clock of the storage or of its writer is behind",
+                format_time(*since)
+            ),
             Self::InTheFuture { latest } => write!(
                 f,
                 "the latest moment, {}, is in the future, so the backup may have stopped unnoticed: this machine's clock is \
@@ -178,9 +187,9 @@ impl StoredCluster {
         ranges.first().map(|first| missing(&ranges, first.from, self.copied_until())).unwrap_or_default()
     }
 
-    /// Returns whether the latest moment is at most an hour old. Otherwise the backup has stopped, or was set back.
+    /// Returns whether the latest moment is at most an hour old.
     pub fn is_recent(&self) -> bool {
-        self.latest() >= Some(ago(Duration::from_hours(1)))
+        self.latest() >= Some(ago(AGE_MAX))
     }
 
     /// Returns the losses that object names, sizes and manifests reveal, without reading files or log segments.

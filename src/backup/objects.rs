@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! <UUID of the cluster>/cluster.json                       its name, the number of its data shards, and their splits
-//! <UUID of the cluster>/progress.json                      how far the latest copy has come in each shard, and the members
+//! <UUID of the cluster>/progress.json                      how far the latest copy has come in each shard, when, and the members
 //! <UUID of the cluster>/claims/<seal number>               the promoted standby, a recovery, or that the seal was undone
 //! <UUID of the cluster>/seals/<seal number>                the cluster used this storage when it was sealed
 //! <UUID of the cluster>/<shard>/files/<hash>               files of snapshots, each stored once
@@ -16,6 +16,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use everstep_base::clock;
 use proto::Message;
 use proto::everstep::peer::v1::{SnapshotFile, SnapshotManifest};
 use serde::{Deserialize, Serialize};
@@ -141,6 +142,9 @@ struct ProgressFile {
     /// The peer addresses of the cluster's nodes at that time. Version 0.3.0 neither writes nor hashes them.
     #[serde(default)]
     members: Members,
+    /// The writer's clock, which unlike a shard's time goes back after an error. Likewise missing in that version.
+    #[serde(default)]
+    written: Option<i64>,
 }
 
 impl ProgressFile {
@@ -155,6 +159,11 @@ pub(super) fn members_after(object: &[u8], index: u64) -> Members {
     ProgressFile::decode(object).filter(is_later).map(|file| file.members).unwrap_or_default()
 }
 
+/// Returns when `progress.json` was written, by its writer's clock.
+pub(super) fn written_at(object: &[u8]) -> Option<i64> {
+    ProgressFile::decode(object)?.written
+}
+
 impl Progress {
     /// Returns the moment up to which all shards are copied.
     pub(super) fn of_all(shards: &[Self]) -> i64 {
@@ -162,7 +171,8 @@ impl Progress {
     }
 
     pub(super) fn encode(shards: &[Self], members: Members) -> serde_json::Result<Vec<u8>> {
-        serde_json::to_vec(&ProgressFile { shards: shards.to_vec(), hash: Self::hash(shards), members })
+        let (hash, written) = (Self::hash(shards), Some(clock::now()));
+        serde_json::to_vec(&ProgressFile { shards: shards.to_vec(), hash, members, written })
     }
 
     /// Decodes `progress.json` into each shard's progress. The result is empty if the object is damaged.

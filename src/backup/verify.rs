@@ -7,8 +7,9 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use everstep_base::{blocking, boxed, clock};
 
+use super::catalog::AGE_MAX;
 use super::checks::{FileChecks, read_segment};
-use super::objects::{ShardObjects, SnapshotName};
+use super::objects::{PROGRESS, ShardObjects, SnapshotName, written_at};
 use super::ranges::{ago, missing};
 use super::rebuild::{in_scratch, rebuild};
 use super::{Problem, Storage, StoredCluster, unchecked};
@@ -24,6 +25,8 @@ pub struct Verified {
     /// Number of intact objects.
     pub objects: usize,
     pub problems: Vec<Problem>,
+    /// When the backup last wrote its progress, if that is known.
+    written: Option<i64>,
 }
 
 impl Verified {
@@ -33,13 +36,17 @@ impl Verified {
     }
 
     /// Counts it as a problem if a moment of the last `keep` cannot be restored, unless it may have yet to be copied. Only this
-    /// reveals a loss that leaves no trace in the storage.
-    pub fn require_last(&mut self, keep: Duration) {
+    /// reveals a loss that leaves no trace in the storage. The backup's age counts from when the catalog was `listed`, because
+    /// reading all objects can take hours.
+    pub fn require_last(&mut self, keep: Duration, listed: i64) {
         let Some(latest) = self.cluster.latest() else { return };
-        let oldest = ago(keep);
-        self.problems.extend(missing(&self.cluster.ranges(), oldest, None).into_iter().map(Problem::MissingMoments));
-        if latest < oldest || !self.cluster.is_recent() {
+        let gaps = missing(&self.cluster.ranges(), ago(keep), None);
+        self.problems.extend(gaps.into_iter().map(Problem::MissingMoments));
+        let recent = listed - clock::nanos(keep.min(AGE_MAX));
+        if latest < recent {
             self.problems.push(Problem::Stopped { latest });
+        } else if let Some(since) = self.written.filter(|written| *written < listed - clock::nanos(AGE_MAX)) {
+            self.problems.push(Problem::NotWritten { since });
         } else if latest > clock::now() + LEAD_MAX {
             self.problems.push(Problem::InTheFuture { latest });
         }
@@ -50,7 +57,7 @@ impl Verified {
 /// storage could not be read. Snapshots of versions before 0.4.0 are checked in a folder below `scratch`.
 #[boxed]
 pub async fn verify(storage: &Storage, mut cluster: StoredCluster, scratch: &Path) -> anyhow::Result<Verified> {
-    let mut damaged = Vec::new();
+    let (written, mut damaged) = (last_written(storage, &cluster.uuid).await?, Vec::new());
     for (shard, objects) in cluster.shards.iter().enumerate() {
         let (mut paths, mut left) = (damaged_objects(storage, &cluster.folder(shard), objects).await?, objects.clone());
         paths.iter().for_each(|path| left.remove(path));
@@ -70,7 +77,16 @@ pub async fn verify(storage: &Storage, mut cluster: StoredCluster, scratch: &Pat
         }
     }
     problems.extend(cluster.problems());
-    Ok(Verified { objects: cluster.shards.iter().map(ShardObjects::count).sum(), cluster, problems })
+    Ok(Verified { objects: cluster.shards.iter().map(ShardObjects::count).sum(), cluster, problems, written })
+}
+
+/// Takes the earlier of two clocks: the writer's may have been ahead like the cluster's time, and the storage's shows when a
+/// copy of the backup was made.
+async fn last_written(storage: &Storage, uuid: &str) -> anyhow::Result<Option<i64>> {
+    let path = format!("{uuid}/{PROGRESS}");
+    let Some(object) = storage.read_plain(&path).await? else { return Ok(None) };
+    let of_storage = storage.raw().modified(&path).await?.timestamp_nanos_opt();
+    Ok(written_at(&object).into_iter().chain(of_storage).min())
 }
 
 async fn damaged_objects(storage: &Storage, folder: &str, objects: &ShardObjects) -> anyhow::Result<BTreeSet<String>> {
@@ -165,13 +181,15 @@ mod tests {
     fn a_required_period_needs_a_latest_moment_near_the_clock() {
         let now = clock::now() / MILLISECOND * MILLISECOND;
         let at = |minutes: i64| now + minutes * MINUTE;
-        let problems = |latest: i64, keep: u64| {
+        let problems_at = |listed: i64, latest: i64, keep: u64| {
             let shards = vec![ShardObjects::example(&[(5, at(-600))], &[(6, 50, at(latest))]); 2];
             let cluster = StoredCluster { first_shards: 1, shards, ..StoredCluster::default() };
-            let mut verified = Verified { cluster, objects: 0, problems: Vec::new() };
-            verified.require_last(Duration::from_mins(keep));
+            let mut verified = Verified { cluster, objects: 0, problems: Vec::new(), written: None };
+            verified.require_last(Duration::from_mins(keep), at(listed));
             verified.problems
         };
+        let problems = |latest, keep| problems_at(0, latest, keep);
+        assert_eq!(problems_at(-120, -130, 300), [], "the verification has taken two hours");
         assert_eq!([problems(-50, 300), problems(1, 300)], [[], []]);
         assert_eq!(problems(-70, 300), [Problem::Stopped { latest: at(-70) }]);
         assert_eq!(problems(-40, 30), [Problem::Stopped { latest: at(-40) }]);

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 use clap::Subcommand;
 use everstep_backup::{self as backup, Copies, Keys, RestoreOptions, Storage, format_time};
+use everstep_base::clock;
 use everstep_base::config::{Config, duration};
 use everstep_base::output::Output;
 use everstep_objectstore::KeyError;
@@ -309,6 +310,7 @@ impl Stored {
 
 impl Verify {
     async fn run(self, storage: &Storage, output: Output) -> anyhow::Result<()> {
+        let listed = clock::now();
         let clusters = backup::stored_clusters(storage, self.stored.cluster.as_deref()).await?;
         ensure!(!clusters.is_empty(), "there is no backup in {storage}");
         let scratch = self.scratch.folder()?;
@@ -316,7 +318,7 @@ impl Verify {
         for cluster in clusters {
             let mut verified = backup::verify(storage, cluster, &scratch).await?;
             if let Some(keep) = self.keep {
-                verified.require_last(keep);
+                verified.require_last(keep, listed);
             }
             let rehearsed = match self.restore && verified.cluster.latest().is_some() {
                 true => Some(backup::rehearse(storage, &verified.cluster, &scratch).await),

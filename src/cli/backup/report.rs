@@ -72,7 +72,7 @@ fn lines(what: &str, ranges: &[TimeRange]) -> String {
 }
 
 pub(super) fn verified_text(verified: &Verified, rehearsed: Option<&Rehearsed>) -> String {
-    let Verified { cluster, objects, problems } = verified;
+    let Verified { cluster, objects, problems, .. } = verified;
     let mut text = format!("{}: {objects} objects with {} MB were read\n", name(cluster), cluster.bytes() / 1_000_000);
     text += &ranges_text(&cluster.ranges());
     text += &lines("gap", &cluster.gaps());

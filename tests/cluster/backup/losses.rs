@@ -177,6 +177,31 @@ async fn a_loss_without_a_trace_is_found_by_the_period_that_must_be_kept() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_backup_that_has_stopped_while_the_clusters_time_was_ahead_is_found_by_either_clock() {
+    let site = Site::start(|_| {}).await;
+    site.create();
+    let began = std::time::Instant::now();
+    let verify = || site.backup(&["verify", "--keep", &format!("{}ms", began.elapsed().as_millis())]);
+    // The period begins as much later as the command takes, and must still begin before the second backup.
+    tokio::time::sleep(std::time::Duration::from_secs(5)).await;
+    site.create();
+    assert!(verify().is_ok);
+
+    let progress = entries(&site.storage()).remove(0).join("progress.json");
+    let file = fs_err::File::options().write(true).open(&progress).expect("it exists");
+    file.file().set_modified(std::time::UNIX_EPOCH + std::time::Duration::from_hours(24)).expect("it is ours");
+    let by_storage = verify();
+    assert!(!by_storage.is_ok && by_storage.text.contains("last written at 1970-01-02"), "{}", by_storage.text);
+
+    let mut json: serde_json::Value = serde_json::from_slice(&fs_err::read(&progress).expect("read")).expect("JSON");
+    *json.get_mut("written").expect("the writer's clock") = 1.into();
+    fs_err::write(&progress, json.to_string()).expect("written");
+    let by_writer = verify();
+    assert!(!by_writer.is_ok && by_writer.text.contains("last written at 1970-01-01"), "{}", by_writer.text);
+    site.node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_manifest_is_expected_again_after_its_record_is_lost_and_until_it_is_pruned() {
     let site = copied().await;
     let top = entries(&site.storage()).remove(0);
