@@ -117,26 +117,17 @@ class TimedOut(Relay):
 
 
 class WithoutHistory(Relay):
-    """Refuses to read a scheduler's history, except for the first requests."""
+    """Refuses to read a scheduler's history, except for the first requests, or until a request contains some bytes."""
 
-    def __init__(self, temporal, answered=0):
+    def __init__(self, temporal, answered=0, until=None):
         super().__init__(temporal)
-        self.reads = itertools.count(-answered)
+        self.reads, self.until = itertools.repeat(-1) if until else itertools.count(-answered), until
 
     def relay(self, path, request, call):
+        if self.until and self.until in path.encode() + request:
+            self.reads = itertools.count()
         if "GetWorkflowExecutionHistory" in path and b"temporal-sys-scheduler:" in request and next(self.reads) >= 0:
             call.abort(grpc.StatusCode.UNIMPLEMENTED, "unknown method")
-        return super().relay(path, request, call)
-
-
-class WithoutHistoryOncePaused(WithoutHistory):
-    def __init__(self, temporal):
-        super().__init__(temporal)
-        self.reads = itertools.repeat(-1)
-
-    def relay(self, path, request, call):
-        if path.endswith("PatchSchedule"):
-            self.reads = itertools.count()
         return super().relay(path, request, call)
 
 
@@ -274,7 +265,7 @@ async def a_schedule_stays_paused_until_that_history_can_be_read(case):
 
 async def finish_hands_nothing_over_if_that_history_is_hidden_from_the_pause_on(case):
     await case.create()
-    with WithoutHistoryOncePaused(case.source) as relay:
+    with WithoutHistory(case.source, until=b"PatchSchedule") as relay:
         report = await Commands(case.target, relay, case.namespace, TRUST).run(*FINISH, code=1)
     assert "a history cannot be read" in str(report)
     await case.commands.run(*UNDO)
@@ -290,6 +281,31 @@ async def finish_names_a_pause_that_a_user_has_taken_over_unseen(case):
         commands = Commands(case.target, relay, case.namespace, TRUST)
         assert UNREADABLE in await commands.run(*FINISH, code=1)
         await commands.run(*FINISH, ACKNOWLEDGE)
+
+
+async def so_does_one_that_has_no_record_of_that_pause(case):
+    await case.create()
+    with WithoutData(case.source) as case.source, WithoutHistory(case.source) as relay:
+        async with case.killed(FINISH, "PatchSchedule"):
+            pass
+        await case.schedule.describe()  # Temporal would drop a request that it has not handled before the next.
+        await case.schedule.pause(note="stop")
+        await asyncio.sleep(EVERY.seconds)
+        commands = Commands(case.target, relay, case.namespace)
+        await commands.run("import copy")  # It replaces the claim of the killed command.
+        assert "has no record of earlier commands" in await commands.run(*FINISH, code=1)
+        await commands.run(*FINISH, ACKNOWLEDGE)
+
+
+async def verify_doubts_a_skipped_trigger_without_that_history(case):
+    await case.create(policy=sdk.SchedulePolicy(), timeout=None)
+    await case.commands.run(*FINISH)
+    await case.schedule.trigger()
+    await case.schedule.describe()
+    assert "may lack a trigger" in str(await case.commands.run("import verify", code=1))
+    with WithoutHistory(case.source) as relay:
+        report = await Commands(case.target, relay, case.namespace).run("import verify", code=1)
+    assert any("a later trigger" in it["reason"] and it["uncertain"] for it in report["problems"])
 
 
 async def without_that_history_a_schedule_moves_only_if_its_user_has_paused_it(case):
@@ -1593,6 +1609,8 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         a_schedule_stays_paused_until_that_history_can_be_read,
         finish_hands_nothing_over_if_that_history_is_hidden_from_the_pause_on,
         finish_names_a_pause_that_a_user_has_taken_over_unseen,
+        so_does_one_that_has_no_record_of_that_pause,
+        verify_doubts_a_skipped_trigger_without_that_history,
         without_that_history_a_schedule_moves_only_if_its_user_has_paused_it,
         a_move_back_repeats_no_time_that_everstep_delays_more,
         a_further_move_repeats_no_time_that_everstep_delays_more,

@@ -168,15 +168,28 @@ pub async fn moved_at(server: &Server, id: &str, schedule: &Schedule, cut: i64) 
     Ok(scheduler::paused_at(server, id, pause.time).await?.unwrap_or(pause.time).max(cut))
 }
 
-/// Returns whether the source has taken actions after the hand-over, which may wait there without a workflow.
-pub async fn has_late_actions(server: &Server, id: &str, schedule: &Schedule, cut: i64) -> Result<bool, Failed> {
+/// Returns whether the source has taken actions after the hand-over that have no workflow there, or `None` if only its scheduler's
+/// history could tell, and that is not available.
+pub async fn has_late_actions(
+    server: &Server,
+    id: &str,
+    schedule: &Schedule,
+    cut: i64,
+) -> Result<Option<bool>, Failed> {
     let (info, paused) = (schedule.info(), schedule.pause.map_or(cut, |pause| pause.time));
-    if scheduler::was_given_actions(server, id, moved_at(server, id, schedule, cut).await?).await? == Some(true) {
-        return Ok(true);
+    let was_given = match scheduler::is_chasm(server, id).await? {
+        true => None,
+        false => scheduler::was_given_actions(server, id, moved_at(server, id, schedule, cut).await?).await?,
+    };
+    if was_given == Some(true) {
+        return Ok(was_given);
     }
-    if info.buffer_size == 0 {
-        return Ok(false);
+    if info.buffer_size > 0 {
+        let until = scheduler::paused_at(server, id, paused).await?.unwrap_or(paused + LAG_MAX);
+        if info.buffer_size > times(server, id, continues_after(&info, paused), until).await?.len() as i64 {
+            return Ok(Some(true));
+        }
     }
-    let until = scheduler::paused_at(server, id, paused).await?.unwrap_or(paused + LAG_MAX);
-    Ok(info.buffer_size > times(server, id, continues_after(&info, paused), until).await?.len() as i64)
+    let has_started_all = info.running_workflows.is_empty() && info.buffer_size == 0 && info.overlap_skipped == 0;
+    Ok(was_given.or(has_started_all.then_some(false)))
 }

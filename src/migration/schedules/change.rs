@@ -15,7 +15,7 @@ use proto::temporal::api::workflowservice::v1::{PatchScheduleRequest, UpdateSche
 use tokio::time::{Instant, sleep};
 
 use super::requests::Requests;
-use super::{Schedule, describe, failed_since, outdated_note, scheduler};
+use super::{Schedule, describe, failed_since, missed, outdated_note, scheduler};
 use crate::condition::Condition;
 use crate::server::{Failed, Server};
 use crate::{time_of, uncertain};
@@ -107,7 +107,10 @@ pub async fn repeat_dropped(server: &Server, id: &str, requests: &Requests) -> a
     }
     request(server, id, lost, &dropped.repeated_identity(), &dropped.time.to_string()).await?;
     let repeated = describe(server, id).await?;
-    for other in Requests::read(server, id, dropped.time).await?.unwrap_or_default().dropped_with(dropped) {
+    let Some(since) = Requests::read(server, id, dropped.time).await? else {
+        return missed::name_unreadable(server, id).await.map(|()| repeated);
+    };
+    for other in since.dropped_with(dropped) {
         let finding = format!(
             "{server} has also dropped {other} of the schedule {id:?}, which this command does not repeat: do that yourself, if it \
              is still wanted"

@@ -59,7 +59,7 @@ pub async fn copy_schedules(copier: &Copier, names: &mut Names, report: &mut Rep
         return copy_each(copier, &ids, names, report).await;
     }
     if !source.is_everstep() {
-        settle_earlier_pauses(source, &ids, report).await?;
+        settle_earlier_pauses(source, &ids).await?;
         let pausable = ids.iter().filter(|(_, obstacle)| obstacle.is_none());
         schedules::Paused::record(source, pausable.map(|(id, _)| id)).await?;
     }
@@ -68,23 +68,20 @@ pub async fn copy_schedules(copier: &Copier, names: &mut Names, report: &mut Rep
 
 /// Ends or names the pauses that earlier commands have left to schedules whose schedulers' histories cannot be read. This command
 /// can neither take such a pause over, nor see that a user has ended it.
-async fn settle_earlier_pauses(
-    source: &Server,
-    all: &[(String, Option<Obstacle>)],
-    report: &mut Report,
-) -> anyhow::Result<()> {
+async fn settle_earlier_pauses(source: &Server, all: &[(String, Option<Obstacle>)]) -> anyhow::Result<()> {
     let unreadable = all.iter().filter(|(_, obstacle)| *obstacle == Some(Obstacle::UnreadableHistory));
     let ids = Vec::from_iter(unreadable.map(|(id, _)| id.clone()));
-    if ids.is_empty() {
-        return Ok(());
-    }
-    if !late::can_record(source).await? {
-        report.note(
-            "not checked: whether a user has ended an earlier command's pause of a schedule whose scheduler's history cannot be \
-             read. If an earlier `finish` has left one paused, backfill what has no workflow",
-        );
-    }
+    let Some(first) = ids.first() else { return Ok(()) };
+    let finding = format!(
+        "{source} has no record of earlier commands, and does not show the histories of {} of its schedulers, such as that of \
+         {first:?}. If an earlier `finish` has paused such a schedule, a user may have replaced that pause: then backfill what has \
+         no workflow",
+        ids.len()
+    );
     schedules::resume_all(source, ids, Wait::Briefly, CheckedBy::Operator).await?.require_all()?;
+    if !late::can_record(source).await? {
+        uncertain::name(source, finding).await?;
+    }
     Ok(uncertain::require_no_new(source).await?)
 }
 

@@ -156,6 +156,10 @@ async fn compare_schedules(
         let changed = Some(last_change(&original))
             .filter(|time| copy.as_ref().map(last_change) != Some(*time))
             .unwrap_or_default();
+        let has_late_actions = match phase {
+            Phase::Finished(cut) => schedules::has_late_actions(source, &id, &original, cut).await?,
+            _ => Some(false),
+        };
         match copy {
             None => report.problem(because("the target does not have it")),
             Some(_) if phase == Phase::Copying && (original.pause.is_some() || original.is_resuming()) => {
@@ -173,8 +177,7 @@ async fn compare_schedules(
             }
             Some(_) if unresumed.is_some() => report.problem(because(unresumed.unwrap_or_default())),
             Some(_) if given_up.contains(&id) => report.problem(given_up::problem(&id)),
-            Some(_) if matches!(phase, Phase::Finished(cut) if schedules::has_late_actions(source, &id, &original, cut).await?) =>
-            {
+            Some(_) if has_late_actions == Some(true) => {
                 report.problem(because(
                     "the target may lack a trigger or a backfill: look for its workflows there before you repeat it",
                 ));
@@ -192,6 +195,9 @@ async fn compare_schedules(
             Some(copy) if is_recovered && essence(&copy) != essence(&original) => {
                 report.uncertain(because("it differs, by a later update or by the recovery"))
             }
+            Some(_) if has_late_actions.is_none() => report.uncertain(because(
+                "the source does not show its scheduler's history, so a later trigger or backfill may wait or have been skipped there",
+            )),
             Some(_) => report.count("schedules", 1),
         }
     }
