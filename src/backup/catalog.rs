@@ -55,6 +55,7 @@ pub enum Problem {
     MissingMoments(TimeRange),
     Stopped { latest: i64 },
     NotWritten { since: i64 },
+    NoTimeOfWriting,
     InTheFuture { latest: i64 },
 }
 
@@ -95,8 +96,13 @@ impl fmt::Display for Problem {
             Self::NotWritten { since } => write!(
                 f,
                 "{PROGRESS} was last written at {}, so the backup has stopped while the cluster's time was ahead, or the \
-                 clock of the storage or of its writer is behind",
+                 clock of the storage or of its writer is behind, or version 0.2.0 has continued it",
                 format_time(*since)
+            ),
+            Self::NoTimeOfWriting => write!(
+                f,
+                "{PROGRESS} does not show when it was written, so the backup may have stopped unnoticed: it is damaged, or a \
+                 version before 0.4.0 has made the latest copy"
             ),
             Self::InTheFuture { latest } => write!(
                 f,

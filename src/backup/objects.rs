@@ -142,9 +142,10 @@ struct ProgressFile {
     /// The peer addresses of the cluster's nodes at that time. Version 0.3.0 neither writes nor hashes them.
     #[serde(default)]
     members: Members,
-    /// The writer's clock, which unlike a shard's time goes back after an error. Likewise missing in that version.
+    /// The writer's clock, which unlike a shard's time goes back after an error. It has a hash of its own, because that version checks
+    /// the other one.
     #[serde(default)]
-    written: Option<i64>,
+    written: Option<(i64, String)>,
 }
 
 impl ProgressFile {
@@ -161,7 +162,12 @@ pub(super) fn members_after(object: &[u8], index: u64) -> Members {
 
 /// Returns when `progress.json` was written, by its writer's clock.
 pub(super) fn written_at(object: &[u8]) -> Option<i64> {
-    ProgressFile::decode(object)?.written
+    let (time, hash) = ProgressFile::decode(object)?.written?;
+    (hash == hash_of_time(time)).then_some(time)
+}
+
+fn hash_of_time(time: i64) -> String {
+    blake3::hash(&time.to_le_bytes()).to_string()
 }
 
 impl Progress {
@@ -171,7 +177,8 @@ impl Progress {
     }
 
     pub(super) fn encode(shards: &[Self], members: Members) -> serde_json::Result<Vec<u8>> {
-        let (hash, written) = (Self::hash(shards), Some(clock::now()));
+        let now = clock::now();
+        let (hash, written) = (Self::hash(shards), Some((now, hash_of_time(now))));
         serde_json::to_vec(&ProgressFile { shards: shards.to_vec(), hash, members, written })
     }
 

@@ -42,14 +42,13 @@ impl Verified {
         let Some(latest) = self.cluster.latest() else { return };
         let gaps = missing(&self.cluster.ranges(), ago(keep), None);
         self.problems.extend(gaps.into_iter().map(Problem::MissingMoments));
-        let recent = listed - clock::nanos(keep.min(AGE_MAX));
-        if latest < recent {
-            self.problems.push(Problem::Stopped { latest });
-        } else if let Some(since) = self.written.filter(|written| *written < listed - clock::nanos(AGE_MAX)) {
-            self.problems.push(Problem::NotWritten { since });
-        } else if latest > clock::now() + LEAD_MAX {
-            self.problems.push(Problem::InTheFuture { latest });
-        }
+        self.problems.extend(match self.written {
+            _ if latest < listed - clock::nanos(keep.min(AGE_MAX)) => Some(Problem::Stopped { latest }),
+            Some(since) if since < listed - clock::nanos(AGE_MAX) => Some(Problem::NotWritten { since }),
+            _ if latest > clock::now() + LEAD_MAX => Some(Problem::InTheFuture { latest }),
+            Some(_) => None,
+            None => Some(Problem::NoTimeOfWriting),
+        });
     }
 }
 
@@ -84,9 +83,8 @@ pub async fn verify(storage: &Storage, mut cluster: StoredCluster, scratch: &Pat
 /// copy of the backup was made.
 async fn last_written(storage: &Storage, uuid: &str) -> anyhow::Result<Option<i64>> {
     let path = format!("{uuid}/{PROGRESS}");
-    let Some(object) = storage.read_plain(&path).await? else { return Ok(None) };
-    let of_storage = storage.raw().modified(&path).await?.timestamp_nanos_opt();
-    Ok(written_at(&object).into_iter().chain(of_storage).min())
+    let Some(of_writer) = written_at(&storage.read_plain(&path).await?.unwrap_or_default()) else { return Ok(None) };
+    Ok(storage.raw().modified(&path).await?.timestamp_nanos_opt().map(|of_storage| of_storage.min(of_writer)))
 }
 
 async fn damaged_objects(storage: &Storage, folder: &str, objects: &ShardObjects) -> anyhow::Result<BTreeSet<String>> {
@@ -184,7 +182,7 @@ mod tests {
         let problems_at = |listed: i64, latest: i64, keep: u64| {
             let shards = vec![ShardObjects::example(&[(5, at(-600))], &[(6, 50, at(latest))]); 2];
             let cluster = StoredCluster { first_shards: 1, shards, ..StoredCluster::default() };
-            let mut verified = Verified { cluster, objects: 0, problems: Vec::new(), written: None };
+            let mut verified = Verified { cluster, objects: 0, problems: Vec::new(), written: Some(at(listed)) };
             verified.require_last(Duration::from_mins(keep), at(listed));
             verified.problems
         };

@@ -330,11 +330,14 @@ impl Verify {
             text += &report::verified_text(&verified, rehearsed.as_ref());
             results.push(report::verified_json(&verified, rehearsed.as_ref()));
         }
-        if self.keep.is_none() {
-            text += "not checked: whether the backup should have more moments than these; --keep requires a period\n";
-        }
+        text += match self.keep {
+            None => "not checked: whether the backup should have more moments than these; --keep requires a period\n",
+            Some(_) => {
+                "not checked: the clocks by which the backup has its age; `everstep cluster status` shows whether it goes on\n"
+            }
+        };
         output.print(&text, &results.into())?;
-        ensure!(failed.is_empty(), "the backup is damaged or incomplete: {}", failed.join(", "));
+        ensure!(failed.is_empty(), "the backup is damaged, incomplete or out of date: {}", failed.join(", "));
         Ok(())
     }
 }

@@ -166,12 +166,16 @@ async fn a_loss_without_a_trace_is_found_by_the_period_that_must_be_kept() {
     tokio::time::sleep(std::time::Duration::from_secs(5)).await;
     site.create();
     let whole = verify();
-    assert!(whole.is_ok && !whole.text.contains("not checked"), "{}", whole.text);
+    assert!(whole.is_ok && !whole.text.contains("more moments"), "{}", whole.text);
 
     let top = entries(&site.storage()).remove(0);
     ["2/snapshots", "expected/2"].iter().for_each(|folder| remove(&entries(&top.join(folder))[0]));
     let (plain, kept) = (site.backup(&["verify"]), verify());
-    assert!(plain.is_ok && plain.text.contains("not checked"), "{}", plain.text);
+    assert!(
+        plain.is_ok && plain.text.contains("not checked: whether the backup should have more moments"),
+        "{}",
+        plain.text
+    );
     assert!(!kept.is_ok && kept.text.contains("LOST: the moments from"), "{}", kept.text);
     site.node.shutdown().await;
 }
@@ -194,10 +198,17 @@ async fn a_backup_that_has_stopped_while_the_clusters_time_was_ahead_is_found_by
     assert!(!by_storage.is_ok && by_storage.text.contains("last written at 1970-01-02"), "{}", by_storage.text);
 
     let mut json: serde_json::Value = serde_json::from_slice(&fs_err::read(&progress).expect("read")).expect("JSON");
-    *json.get_mut("written").expect("the writer's clock") = 1.into();
-    fs_err::write(&progress, json.to_string()).expect("written");
-    let by_writer = verify();
-    assert!(!by_writer.is_ok && by_writer.text.contains("last written at 1970-01-01"), "{}", by_writer.text);
+    let hash = blake3::hash(&1_i64.to_le_bytes()).to_string();
+    for (written, expected) in [
+        (serde_json::json!([1, hash]), "last written at 1970-01-01"),
+        (serde_json::json!([i64::MAX, hash]), "does not show when it was written"),
+        (serde_json::Value::Null, "does not show when it was written"),
+    ] {
+        *json.get_mut("written").expect("the writer's clock") = written;
+        fs_err::write(&progress, json.to_string()).expect("written");
+        let by_writer = verify();
+        assert!(!by_writer.is_ok && by_writer.text.contains(expected), "{}", by_writer.text);
+    }
     site.node.shutdown().await;
 }
 
