@@ -283,18 +283,27 @@ async def finish_names_a_pause_that_a_user_has_taken_over_unseen(case):
         await commands.run(*FINISH, ACKNOWLEDGE)
 
 
-async def so_does_one_that_has_no_record_of_that_pause(case):
+async def so_does_one_that_has_no_record_of_that_pause(case, step=FINISH, may_write_later=False):
     await case.create()
-    with WithoutData(case.source) as case.source, WithoutHistory(case.source) as relay:
+    with WithoutData(case.source) as case.source:
         async with case.killed(FINISH, "PatchSchedule"):
             pass
         await case.schedule.describe()  # Temporal would drop a request that it has not handled before the next.
         await case.schedule.pause(note="stop")
         await asyncio.sleep(EVERY.seconds)
-        commands = Commands(case.target, relay, case.namespace)
-        await commands.run("import copy")  # It replaces the claim of the killed command.
-        assert "has no record of earlier commands" in await commands.run(*FINISH, code=1)
-        await commands.run(*FINISH, ACKNOWLEDGE)
+        with WithoutHistory(case.temporal if may_write_later else case.source) as relay:
+            commands = Commands(case.target, relay, case.namespace)
+            await commands.run("import copy")  # It replaces the claim of the killed command.
+            assert UNREADABLE in await commands.run(*step, code=1)
+            await commands.run(*step, ACKNOWLEDGE)
+
+
+async def so_does_one_that_may_write_records_by_then(case):
+    await so_does_one_that_has_no_record_of_that_pause(case, may_write_later=True)
+
+
+async def so_does_an_undo_that_may_write_records_by_then(case):
+    await so_does_one_that_has_no_record_of_that_pause(case, UNDO, may_write_later=True)
 
 
 async def verify_doubts_a_skipped_trigger_without_that_history(case):
@@ -311,7 +320,7 @@ async def verify_doubts_a_skipped_trigger_without_that_history(case):
 async def without_that_history_a_schedule_moves_only_if_its_user_has_paused_it(case):
     with WithoutHistory(case.source) as relay:
         commands = Commands(case.target, relay, case.namespace, TRUST)
-        await assert_that_it_moves_only_if_its_user_has_paused_it(case, commands, "history cannot be read")
+        await assert_that_it_moves_only_if_its_user_has_paused_it(case, commands, "history cannot be read", ACKNOWLEDGE)
 
 
 async def an_export_is_refused_without_that_history(case):
@@ -1563,7 +1572,7 @@ async def a_schedule_on_the_chasm_scheduler_moves_only_if_its_user_has_paused_it
     await assert_that_it_moves_only_if_its_user_has_paused_it(case, case.commands, "CHASM scheduler")
 
 
-async def assert_that_it_moves_only_if_its_user_has_paused_it(case, commands, reason):
+async def assert_that_it_moves_only_if_its_user_has_paused_it(case, commands, reason, *flags):
     async def is_movable():
         check = await commands.start("import check")
         await check.communicate()
@@ -1576,7 +1585,7 @@ async def assert_that_it_moves_only_if_its_user_has_paused_it(case, commands, re
     assert await case.state() == sdk.ScheduleState(), "the command has not touched it"
     await case.schedule.pause(note="for the move")
     await eventually(is_movable)
-    await commands.run(*FINISH)
+    await commands.run(*FINISH, *flags)
     await commands.run("import verify", "--allow-uncertain")
     target = await Client.connect(case.target.address, namespace=case.namespace)
     moved = await target.get_schedule_handle("job").describe()
@@ -1610,6 +1619,8 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         finish_hands_nothing_over_if_that_history_is_hidden_from_the_pause_on,
         finish_names_a_pause_that_a_user_has_taken_over_unseen,
         so_does_one_that_has_no_record_of_that_pause,
+        so_does_one_that_may_write_records_by_then,
+        so_does_an_undo_that_may_write_records_by_then,
         verify_doubts_a_skipped_trigger_without_that_history,
         without_that_history_a_schedule_moves_only_if_its_user_has_paused_it,
         a_move_back_repeats_no_time_that_everstep_delays_more,

@@ -8,7 +8,7 @@ use futures::{StreamExt, TryStreamExt};
 
 use super::backfill::{self, Stage};
 use super::jitter::{self, Delayed};
-use super::missed::{BACKFILL, name_unreadable};
+use super::missed::{BACKFILL, name_unreadable, unreadable};
 use super::resume::resume;
 use super::scheduler::is_chasm;
 use super::{Paused, Refused, STEPS_MAX};
@@ -112,8 +112,9 @@ async fn try_each(server: &Server, ids: &[String], wait: Wait, later: CheckedBy)
         let was_paused = were_paused.borrow().contains(id);
         match backfill::follow(server, id, until).await? {
             Stage::Waiting => drop(waiting.borrow_mut().insert(id.to_owned())),
-            Stage::Unknown if was_paused || may_have_paused(server, id).await? => name_unreadable(server, id).await?,
-            Stage::Unknown | Stage::Ended => {}
+            Stage::Unknown if was_paused => name_unreadable(server, id).await?,
+            Stage::Unknown => name_possible_pause(server, id).await?,
+            Stage::Ended => {}
         }
         Ok(())
     };
@@ -136,10 +137,18 @@ async fn try_each(server: &Server, ids: &[String], wait: Wait, later: CheckedBy)
     Ok(errors)
 }
 
-/// Returns whether a `finish` may have paused a schedule whose note has since been replaced, by a user or an interrupted command.
-async fn may_have_paused(server: &Server, id: &str) -> anyhow::Result<bool> {
-    let is_unrecorded = (server.trusts_deadlines || server.was_interrupted()) && !late::can_record(server).await?;
-    Ok((is_unrecorded || Paused::read(server).await?.may_include(id)) && !is_chasm(server, id).await?)
+/// Names a schedule whose scheduler's history cannot be read, and that has no note. A `finish` may have paused it nevertheless: a user
+/// or an interrupted command can replace the note, and that `finish` may not have been allowed to leave a record.
+async fn name_possible_pause(server: &Server, id: &str) -> anyhow::Result<()> {
+    if is_chasm(server, id).await? {
+        return Ok(());
+    }
+    // Without a record the doubt never ends, so an acknowledgement holds for the command that it is given to.
+    if server.acknowledges_uncertain && !Paused::read(server).await?.may_include(id) {
+        eprintln!("not checked: {}", unreadable(server, id));
+        return Ok(());
+    }
+    name_unreadable(server, id).await
 }
 
 async fn for_each(

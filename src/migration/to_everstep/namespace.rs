@@ -17,7 +17,7 @@ use crate::report::{Problem, Report};
 use crate::schedules::{self, CheckedBy, Obstacle, Schedule, Seen, Wait};
 use crate::server::{Failed, Server};
 use crate::settings::{self, Names, refusal};
-use crate::{late, runs, uncertain};
+use crate::{late, runs};
 
 #[derive(Default)]
 pub struct Schedules {
@@ -71,18 +71,10 @@ pub async fn copy_schedules(copier: &Copier, names: &mut Names, report: &mut Rep
 async fn settle_earlier_pauses(source: &Server, all: &[(String, Option<Obstacle>)]) -> anyhow::Result<()> {
     let unreadable = all.iter().filter(|(_, obstacle)| *obstacle == Some(Obstacle::UnreadableHistory));
     let ids = Vec::from_iter(unreadable.map(|(id, _)| id.clone()));
-    let Some(first) = ids.first() else { return Ok(()) };
-    let finding = format!(
-        "{source} has no record of earlier commands, and does not show the histories of {} of its schedulers, such as that of \
-         {first:?}. If an earlier `finish` has paused such a schedule, a user may have replaced that pause: then backfill what has \
-         no workflow",
-        ids.len()
-    );
-    schedules::resume_all(source, ids, Wait::Briefly, CheckedBy::Operator).await?.require_all()?;
-    if !late::can_record(source).await? {
-        uncertain::name(source, finding).await?;
+    if ids.is_empty() {
+        return Ok(());
     }
-    Ok(uncertain::require_no_new(source).await?)
+    schedules::resume_all(source, ids, Wait::Briefly, CheckedBy::Operator).await?.require_all()
 }
 
 async fn copy_each(
