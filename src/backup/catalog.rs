@@ -101,8 +101,8 @@ impl fmt::Display for Problem {
             ),
             Self::NoTimeOfWriting => write!(
                 f,
-                "{PROGRESS} does not show when it was written, so the backup may have stopped unnoticed: it is damaged, or a \
-                 version before 0.4.0 has made the latest copy"
+                "{PROGRESS} does not show when it was written, so the backup may have stopped unnoticed: it is damaged or another \
+                 cluster's, or a promoted standby or a version before 0.4.0 has written it"
             ),
             Self::InTheFuture { latest } => write!(
                 f,

@@ -279,7 +279,7 @@ impl Copies {
         }));
         logs.iter()
             .for_each(|log| progress[log.shard] = Progress { has_ended: !live.contains(&log.shard), ..log.progress() });
-        let object = Progress::encode(&progress, self.source.members())?;
+        let object = Progress::encode_as_written(&self.source.uuid, &progress, self.source.members())?;
         self.storage.write_plain(&format!("{}/{PROGRESS}", self.source.uuid), object.into()).await?;
         for (objects, progress) in self.known().stored.shards.iter_mut().zip(progress) {
             objects.progress = Some(progress);

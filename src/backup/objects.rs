@@ -149,6 +149,10 @@ struct ProgressFile {
 }
 
 impl ProgressFile {
+    fn new(shards: &[Progress], members: Members) -> Self {
+        Self { shards: shards.to_vec(), hash: Progress::hash(shards), members, written: None }
+    }
+
     fn decode(object: &[u8]) -> Option<Self> {
         serde_json::from_slice::<Self>(object).ok().filter(|file| file.hash == Progress::hash(&file.shards))
     }
@@ -160,14 +164,14 @@ pub(super) fn members_after(object: &[u8], index: u64) -> Members {
     ProgressFile::decode(object).filter(is_later).map(|file| file.members).unwrap_or_default()
 }
 
-/// Returns when `progress.json` was written, by its writer's clock.
-pub(super) fn written_at(object: &[u8]) -> Option<i64> {
+/// Returns when `progress.json` was written for the cluster `uuid`, by its writer's clock.
+pub(super) fn written_at(uuid: &str, object: &[u8]) -> Option<i64> {
     let (time, hash) = ProgressFile::decode(object)?.written?;
-    (hash == hash_of_time(time)).then_some(time)
+    (hash == hash_of_time(uuid, time)).then_some(time)
 }
 
-fn hash_of_time(time: i64) -> String {
-    blake3::hash(&time.to_le_bytes()).to_string()
+fn hash_of_time(uuid: &str, time: i64) -> String {
+    blake3::hash(format!("{uuid} {time}").as_bytes()).to_string()
 }
 
 impl Progress {
@@ -177,9 +181,16 @@ impl Progress {
     }
 
     pub(super) fn encode(shards: &[Self], members: Members) -> serde_json::Result<Vec<u8>> {
+        serde_json::to_vec(&ProgressFile::new(shards, members))
+    }
+
+    /// Like `encode`, and records that the cluster `uuid` has been copied just now.
+    pub(super) fn encode_as_written(uuid: &str, shards: &[Self], members: Members) -> serde_json::Result<Vec<u8>> {
         let now = clock::now();
-        let (hash, written) = (Self::hash(shards), Some((now, hash_of_time(now))));
-        serde_json::to_vec(&ProgressFile { shards: shards.to_vec(), hash, members, written })
+        serde_json::to_vec(&ProgressFile {
+            written: Some((now, hash_of_time(uuid, now))),
+            ..ProgressFile::new(shards, members)
+        })
     }
 
     /// Decodes `progress.json` into each shard's progress. The result is empty if the object is damaged.
@@ -384,6 +395,12 @@ mod tests {
             flipped[bit / 8] ^= 1 << (bit % 8);
             assert_eq!(name.manifest(&flipped), None, "bit {bit}");
         }
+    }
+
+    #[test]
+    fn the_time_of_writing_holds_only_for_its_own_cluster() {
+        let object = Progress::encode_as_written("a", &[], Members::new()).expect("JSON");
+        assert!(written_at("a", &object).is_some() && written_at("b", &object).is_none());
     }
 
     #[test]

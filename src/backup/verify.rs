@@ -83,7 +83,8 @@ pub async fn verify(storage: &Storage, mut cluster: StoredCluster, scratch: &Pat
 /// copy of the backup was made.
 async fn last_written(storage: &Storage, uuid: &str) -> anyhow::Result<Option<i64>> {
     let path = format!("{uuid}/{PROGRESS}");
-    let Some(of_writer) = written_at(&storage.read_plain(&path).await?.unwrap_or_default()) else { return Ok(None) };
+    let object = storage.read_plain(&path).await?.unwrap_or_default();
+    let Some(of_writer) = written_at(uuid, &object) else { return Ok(None) };
     Ok(storage.raw().modified(&path).await?.timestamp_nanos_opt().map(|of_storage| of_storage.min(of_writer)))
 }
 

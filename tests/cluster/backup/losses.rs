@@ -191,14 +191,15 @@ async fn a_backup_that_has_stopped_while_the_clusters_time_was_ahead_is_found_by
     site.create();
     assert!(verify().is_ok);
 
-    let progress = entries(&site.storage()).remove(0).join("progress.json");
+    let top = entries(&site.storage()).remove(0);
+    let progress = top.join("progress.json");
     let file = fs_err::File::options().write(true).open(&progress).expect("it exists");
     file.file().set_modified(std::time::UNIX_EPOCH + std::time::Duration::from_hours(24)).expect("it is ours");
     let by_storage = verify();
     assert!(!by_storage.is_ok && by_storage.text.contains("last written at 1970-01-02"), "{}", by_storage.text);
 
     let mut json: serde_json::Value = serde_json::from_slice(&fs_err::read(&progress).expect("read")).expect("JSON");
-    let hash = blake3::hash(&1_i64.to_le_bytes()).to_string();
+    let hash = blake3::hash(format!("{} 1", top.file_name().expect("a UUID").display()).as_bytes()).to_string();
     for (written, expected) in [
         (serde_json::json!([1, hash]), "last written at 1970-01-01"),
         (serde_json::json!([i64::MAX, hash]), "does not show when it was written"),
