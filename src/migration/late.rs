@@ -27,7 +27,7 @@ pub async fn require_none(server: &Server) -> anyhow::Result<()> {
     if server.is_everstep() || server.trusts_deadlines {
         return Ok(());
     }
-    let may_arrive = match can_record(server).await? {
+    let may_arrive = match !server.follows_unrecorded() && can_record(server).await? {
         true => !MARKS.read(server).await?.is_empty(),
         false => schedules::any_has_note(server).await?,
     };
@@ -42,13 +42,12 @@ pub async fn require_no_pause(server: &Server) -> anyhow::Result<()> {
         return Ok(());
     }
     // This changes nothing.
-    match owner::put_all_data(server, Vec::<(String, _)>::new()).await {
-        Err(failed) if failed.is_not_offered() => {
-            ensure!(schedules::ids(server).await?.is_empty(), MayArrive(server.to_string()));
-            Ok(())
-        }
-        answer => Ok(answer?),
-    }
+    let is_unrecorded = match owner::put_all_data(server, Vec::<(String, _)>::new()).await {
+        Err(failed) if failed.is_not_offered() => true,
+        answer => answer.map(|()| server.follows_unrecorded())?,
+    };
+    ensure!(!is_unrecorded || schedules::ids(server).await?.is_empty(), MayArrive(server.to_string()));
+    Ok(())
 }
 
 /// Runs changes of schedules or task queues. Fails if a request for them, or for earlier ones, may still arrive.

@@ -292,8 +292,7 @@ async def so_does_one_that_has_no_record_of_that_pause(case, step=FINISH, may_wr
         await case.schedule.pause(note="stop")
         await asyncio.sleep(EVERY.seconds)
         with WithoutHistory(case.temporal if may_write_later else case.source) as relay:
-            commands = Commands(case.target, relay, case.namespace)
-            await commands.run("import copy")  # It replaces the claim of the killed command.
+            commands = Commands(case.target, relay, case.namespace, TRUST)
             assert UNREADABLE in await commands.run(*step, code=1)
             await commands.run(*step, ACKNOWLEDGE)
 
@@ -853,6 +852,7 @@ async def take_over(case, step, then=()):
     assert not (await case.state()).paused
     for signal in then:
         await case.client.get_workflow_handle("temporal-sys-scheduler:job").signal(signal)
+        await case.state()
     errors = await case.commands.run(*step, code=1)
     assert errors.count("skips the times from") == 1
     await case.commands.run(*step, ACKNOWLEDGE)
@@ -911,6 +911,25 @@ async def so_does_one_that_may_not_write_the_namespaces_data(case):
         async with case.killed(FINISH, "PatchSchedule"):
             pass
         await take_over(case, UNDO, then=["force-continue-as-new"])
+
+
+async def so_does_a_finish_that_may_write_it_at_last(case):
+    await case.create()
+    with WithoutData(case.source) as case.source:
+        async with case.killed(FINISH, "PatchSchedule"):
+            pass
+    await case.commands.run("import copy")
+    await take_over(case, FINISH, then=["force-continue-as-new"] * 3)
+
+
+async def no_command_that_may_write_it_at_last_forgets_a_request(case):
+    await case.create()
+    careful = Commands(case.target, case.source, case.namespace)
+    with WithoutData(case.source) as case.source:
+        async with case.killed(FINISH, "PatchSchedule"):
+            await careful.run("import copy")
+            assert TRUST in await careful.run(*UNDO, code=1)
+    await case.commands.run(*UNDO)
 
 
 async def undo_names_a_limit_that_was_lowered_for_nothing(case):
@@ -1649,6 +1668,8 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         finish_names_the_times_that_a_users_unpause_has_skipped,
         undo_names_those_times_in_a_later_run_of_the_scheduler,
         so_does_one_that_may_not_write_the_namespaces_data,
+        so_does_a_finish_that_may_write_it_at_last,
+        no_command_that_may_write_it_at_last_forgets_a_request,
         undo_names_those_times_after_later_ones_have_used_up_the_limit,
         undo_names_a_limit_that_was_lowered_for_nothing,
         but_not_one_whose_update_an_unpause_has_overtaken,

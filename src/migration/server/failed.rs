@@ -15,7 +15,7 @@ const READS_OF_ITEMS: &[&str] = &[
 
 /// A request that has failed for good.
 #[derive(Debug, thiserror::Error)]
-#[error("{method} at {address}: {}", text(status))]
+#[error("{method} at {address}: {}{}", text(status), advice(method, status))]
 pub struct Failed {
     pub(super) address: String,
     pub(super) method: &'static str,
@@ -28,6 +28,15 @@ fn text(status: &Status) -> String {
     match std::error::Error::source(status) {
         Some(cause) => std::iter::successors(Some(cause), |cause| cause.source()).last().unwrap_or(cause).to_string(),
         None => format!("{} ({:?})", status.message(), status.code()),
+    }
+}
+
+fn advice(method: &str, status: &Status) -> &'static str {
+    match (method, status.code()) {
+        ("UpdateNamespace", Code::PermissionDenied) => {
+            "; once a command has written the namespace's data, `finish` and `undo` need that permission"
+        }
+        _ => "",
     }
 }
 

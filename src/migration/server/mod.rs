@@ -195,6 +195,11 @@ impl Server {
         self.unrecorded_since.get_or_init(|| time);
     }
 
+    /// Returns whether an earlier command is known to have left no record, even if this one can.
+    pub(crate) fn follows_unrecorded(&self) -> bool {
+        self.unrecorded_since.get().is_some()
+    }
+
     /// Returns since when commands may have sent requests that nobody has followed up.
     pub(crate) fn interrupted_since(&self) -> Option<i64> {
         self.unrecorded_since.get().copied().or(self.was_interrupted().then_some(0))

@@ -1,5 +1,5 @@
 //! Decides among commands that run at once. Only the latest to *claim* the import at the target may write to the copy and close
-//! the source. Each `finish` has a claim of its own, all `copy` commands share one, and so do all `undo` commands.
+//! the source. Each `finish` has a claim of its own, the `copy` commands share one, and so do all `undo` commands.
 
 use std::sync::Arc;
 
@@ -20,6 +20,8 @@ use crate::{Migration, late, owner, reopen};
 
 /// A new import has this claim.
 const COPY_CLAIM: u64 = 0;
+/// The `copy` commands after a `finish` share this one, which keeps the trace of that `finish`.
+const LATER_COPY_CLAIM: u64 = 1;
 /// The most by which the clocks of the two servers may differ.
 const CLOCK_MARGIN: i64 = statemachine::time::MINUTE;
 
@@ -31,11 +33,11 @@ pub struct Claim {
 
 impl Claim {
     pub async fn for_copy(migration: &Migration, import: &Namespace) -> anyhow::Result<Self> {
-        Self::take(migration, import, COPY_CLAIM).await
+        Self::take(migration, import, if has_only_copied(import) { COPY_CLAIM } else { LATER_COPY_CLAIM }).await
     }
 
     pub async fn for_finish(migration: &Migration, import: &Namespace) -> anyhow::Result<Self> {
-        Self::take(migration, import, rand::random_range(1..UNDO_CLAIM)).await
+        Self::take(migration, import, rand::random_range(LATER_COPY_CLAIM + 1..UNDO_CLAIM)).await
     }
 
     async fn take(migration: &Migration, import: &Namespace, id: u64) -> anyhow::Result<Self> {
@@ -95,20 +97,24 @@ pub async fn undo(migration: &Migration) -> anyhow::Result<bool> {
     }
 }
 
-/// Where the source's data has no record of commands, the import's beginning and its previous claim tell of them.
+/// Where the source's data has no record of commands, the import's beginning and its previous claim tell of them. Must come before this
+/// command's own record.
 pub async fn note_earlier_commands(source: &Server, import: &Namespace) -> anyhow::Result<()> {
-    if !late::can_record(source).await? {
+    if !has_only_copied(import) && !late::can_record(source).await? {
         source.note_unrecorded_since(import.import_epoch - CLOCK_MARGIN);
-        if claim_of(import) != Some(COPY_CLAIM) {
-            source.note_interruption();
-        }
+        source.note_interruption();
     }
     Ok(())
 }
 
+fn has_only_copied(import: &Namespace) -> bool {
+    claim_of(import) == Some(COPY_CLAIM)
+}
+
 /// Returns whether no `finish` but that with the claim `own` has claimed or finished an import.
 async fn is_alone(target: &Server, own: u64) -> anyhow::Result<bool> {
-    let is_free = |row| claim_of(&row).is_some_and(|claim| [own, COPY_CLAIM, UNDO_CLAIM].contains(&claim));
+    let is_free =
+        |row| claim_of(&row).is_some_and(|claim| [own, COPY_CLAIM, LATER_COPY_CLAIM, UNDO_CLAIM].contains(&claim));
     Ok(namespace(target).await?.is_none_or(is_free))
 }
 

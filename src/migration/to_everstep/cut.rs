@@ -132,9 +132,9 @@ async fn hand_over(
     let claim = Claim::for_finish(migration, &import).await?;
     let epoch = claim.epoch;
     let claimed = claim.guard(migration);
+    note_earlier_commands(&migration.source, &import).await?;
     let turn = Turn::take(&claimed.source).await?;
     late::require_none(&migration.source).await?;
-    note_earlier_commands(&migration.source, &import).await?;
     turn.await_interrupted().await;
     // Until it is sealed, an Everstep source serves its workers, and `verify` must not take them for late ones.
     let is_serving = migration.source.is_everstep() && owner::successor(&migration.source).await?.is_none();

@@ -321,7 +321,7 @@ fn without_copy(phase: Phase, original: &Described, history: &[HistoryEvent], ha
         }
         // A pause does not hold back a time that waits as part of a backfill.
         Some(_) => Verdict::Uncertain(
-            "the source has started this waiting time of a schedule too, so no worker must be left there",
+            "the source has started this time of a schedule for a backfill: see whether the target has it too, and leave no worker at the source",
         ),
         // The source goes on starting retries and cron runs, which have never had a worker.
         None => Verdict::Skipped,
