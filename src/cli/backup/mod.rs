@@ -333,7 +333,7 @@ impl Verify {
         text += match self.keep {
             None => "not checked: whether the backup should have more moments than these; --keep requires a period\n",
             Some(_) => {
-                "not checked: the clocks by which the backup has its age; `everstep cluster status` shows whether it goes on\n"
+                "not checked: whether the clocks were right; `everstep cluster status` shows whether a continuous backup goes on\n"
             }
         };
         output.print(&text, &results.into())?;
