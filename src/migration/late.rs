@@ -27,7 +27,7 @@ pub async fn require_none(server: &Server) -> anyhow::Result<()> {
     if server.is_everstep() || server.trusts_deadlines {
         return Ok(());
     }
-    let may_arrive = match !server.follows_unrecorded() && can_record(server).await? {
+    let may_arrive = match can_record(server).await? {
         true => !MARKS.read(server).await?.is_empty(),
         false => schedules::any_has_note(server).await?,
     };

@@ -928,7 +928,9 @@ async def no_command_that_may_write_it_at_last_forgets_a_request(case):
     with WithoutData(case.source) as case.source:
         async with case.killed(FINISH, "PatchSchedule"):
             await careful.run("import copy")
-            assert TRUST in await careful.run(*UNDO, code=1)
+    assert (await case.state()).paused
+    for step in (FINISH, FINISH, UNDO):
+        assert TRUST in await careful.run(*step, code=1)
     await case.commands.run(*UNDO)
 
 
@@ -1310,7 +1312,7 @@ async def verify_doubts_a_backfilled_time_that_starts_on_both_sides(case):
     (running,) = (await case.schedule.describe()).info.running_actions
     await case.client.get_workflow_handle(running.workflow_id).terminate()
     await eventually(has_started_another)
-    assert "has started this waiting time" in str(await case.commands.run("import verify", code=1))
+    assert "of a schedule for a backfill" in str(await case.commands.run("import verify", code=1))
 
 
 async def edit(case, part, **values):

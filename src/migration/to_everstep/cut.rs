@@ -133,6 +133,10 @@ async fn hand_over(
     let epoch = claim.epoch;
     let claimed = claim.guard(migration);
     note_earlier_commands(&migration.source, &import).await?;
+    if migration.source.follows_unrecorded() {
+        // Once the turn is recorded, this and later commands rely on the records alone.
+        late::require_none(&migration.source).await?;
+    }
     let turn = Turn::take(&claimed.source).await?;
     late::require_none(&migration.source).await?;
     turn.await_interrupted().await;
