@@ -80,11 +80,11 @@ pub async fn require_no_harm(source: &Server, outage: Option<Outage>, since: i64
 
 /// Lets a source serve again, whoever has taken over by now.
 pub async fn reopen_by_force(source: &Server) -> anyhow::Result<()> {
-    late::require_no_pause(source).await?;
-    if source.trusts_deadlines && !late::can_record(source).await? {
-        // Only the operator's word tells of an interruption here.
-        source.note_interruption();
+    if !late::can_record(source).await? {
+        // Without the target, nothing tells whether a `finish` has run that could leave no record.
+        source.note_unrecorded_since(0);
     }
+    late::require_no_pause(source).await?;
     let seen = successor(source).await?;
     let mut closed = while_successor(source, [None, seen]);
     let mut may_open_later = false;

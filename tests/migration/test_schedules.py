@@ -316,6 +316,16 @@ async def verify_doubts_a_skipped_trigger_without_that_history(case):
     assert any("a later trigger" in it["reason"] and it["uncertain"] for it in report["problems"])
 
 
+async def verify_only_doubts_a_request_that_finish_has_repeated(case):
+    await case.create(policy=sdk.SchedulePolicy(), timeout=None)
+    await case.commands.run(*FINISH)
+    client = await Client.connect(case.source.address, namespace=case.namespace, identity="a (repeated by everstep)")
+    await client.get_schedule_handle("job").trigger()
+    await case.schedule.describe()
+    assert "`finish` has repeated one" in str(await case.commands.run("import verify", code=1))
+    await case.commands.run("import verify", "--allow-uncertain")
+
+
 async def without_that_history_a_schedule_moves_only_if_its_user_has_paused_it(case):
     with WithoutHistory(case.source) as relay:
         commands = Commands(case.target, relay, case.namespace, TRUST)
@@ -929,9 +939,13 @@ async def no_command_that_may_write_it_at_last_forgets_a_request(case):
         async with case.killed(FINISH, "PatchSchedule"):
             await careful.run("import copy")
     assert (await case.state()).paused
-    for step in (FINISH, FINISH, UNDO):
+    await asyncio.sleep(EVERY.seconds + 1)
+    for step in (FINISH, FINISH):
         assert TRUST in await careful.run(*step, code=1)
-    await case.commands.run(*UNDO)
+    await case.schedule.unpause()
+    for step in ([*UNDO, "--force"], UNDO):
+        assert TRUST in await careful.run(*step, code=1)
+    assert "skips the times from" in await case.commands.run(*UNDO, "--force", code=1)
 
 
 async def undo_names_a_limit_that_was_lowered_for_nothing(case):
@@ -1643,6 +1657,7 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         so_does_one_that_may_write_records_by_then,
         so_does_an_undo_that_may_write_records_by_then,
         verify_doubts_a_skipped_trigger_without_that_history,
+        verify_only_doubts_a_request_that_finish_has_repeated,
         without_that_history_a_schedule_moves_only_if_its_user_has_paused_it,
         a_move_back_repeats_no_time_that_everstep_delays_more,
         a_further_move_repeats_no_time_that_everstep_delays_more,

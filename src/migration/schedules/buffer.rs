@@ -8,7 +8,7 @@ use statemachine::schedule::import::continues_after;
 use statemachine::time::{MILLISECOND, SECOND};
 use tokio::time::sleep;
 
-use super::requests::Requests;
+use super::requests::{REPEATED, Requests};
 use super::{LAG_MAX, Schedule, Span, all_times, describe, overlap, overtaken_since, scheduler, times, timing};
 use crate::report::Problem;
 use crate::server::Failed;
@@ -168,8 +168,8 @@ pub async fn moved_at(server: &Server, id: &str, schedule: &Schedule, cut: i64) 
     Ok(scheduler::paused_at(server, id, pause.time).await?.unwrap_or(pause.time).max(cut))
 }
 
-/// Returns whether the source has taken actions after the hand-over that have no workflow there, or `None` if only its scheduler's
-/// history could tell, and that is not available.
+/// Returns whether the source has taken actions after the hand-over that have no workflow there, or `None` if that is unknown:
+/// without its scheduler's history, or if `finish` has repeated a user's request after its pause.
 pub async fn has_late_actions(
     server: &Server,
     id: &str,
@@ -177,12 +177,12 @@ pub async fn has_late_actions(
     cut: i64,
 ) -> Result<Option<bool>, Failed> {
     let (info, paused) = (schedule.info(), schedule.pause.map_or(cut, |pause| pause.time));
-    let was_given = match scheduler::is_chasm(server, id).await? {
+    let senders = match scheduler::is_chasm(server, id).await? {
         true => None,
-        false => scheduler::was_given_actions(server, id, moved_at(server, id, schedule, cut).await?).await?,
+        false => scheduler::senders_of_actions(server, id, moved_at(server, id, schedule, cut).await?).await?,
     };
-    if was_given == Some(true) {
-        return Ok(was_given);
+    if senders.iter().flatten().any(|sender| !sender.ends_with(REPEATED)) {
+        return Ok(Some(true));
     }
     if info.buffer_size > 0 {
         let until = scheduler::paused_at(server, id, paused).await?.unwrap_or(paused + LAG_MAX);
@@ -191,5 +191,5 @@ pub async fn has_late_actions(
         }
     }
     let has_started_all = info.running_workflows.is_empty() && info.buffer_size == 0 && info.overlap_skipped == 0;
-    Ok(was_given.or(has_started_all.then_some(false)))
+    Ok(senders.map_or(has_started_all, |repetitions| repetitions.is_empty()).then_some(false))
 }

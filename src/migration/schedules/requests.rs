@@ -25,6 +25,8 @@ const PAGE: i32 = 250;
 const CROSSING_MAX: i64 = 30 * SECOND;
 /// Leaves room below the 255 bytes that Temporal often allows.
 const IDENTITY_BYTES_MAX: usize = 200;
+/// Ends the identity of a user's request that a migration has repeated.
+pub const REPEATED: &str = " (repeated by everstep)";
 
 #[derive(Default)]
 pub struct Request {
@@ -97,7 +99,7 @@ impl Request {
 
     /// Returns the identity with which a migration repeats it.
     pub fn repeated_identity(&self) -> String {
-        format!("{} (repeated by everstep)", truncate(&self.identity, IDENTITY_BYTES_MAX))
+        format!("{}{REPEATED}", truncate(&self.identity, IDENTITY_BYTES_MAX))
     }
 
     pub fn steps(&self) -> Steps {

@@ -90,9 +90,14 @@ pub async fn may_have_other_actions(
 
 /// Returns whether a client has triggered or backfilled the schedule after a time, or `None` if the workflow cannot be read.
 pub async fn was_given_actions(server: &Server, id: &str, since: i64) -> Result<Option<bool>, Failed> {
+    Ok(senders_of_actions(server, id, since).await?.map(|senders| !senders.is_empty()))
+}
+
+/// Likewise returns the identities of those clients.
+pub async fn senders_of_actions(server: &Server, id: &str, since: i64) -> Result<Option<Vec<String>>, Failed> {
     let Some(events) = readable_since(server, id, since, |_| false).await? else { return Ok(None) };
-    let mut requests = events.iter().filter_map(request);
-    Ok(Some(requests.any(|(_, signal, patch)| signal.identity != MIGRATION_CLIENT && adds_actions(&patch))))
+    let of_users = events.iter().filter_map(request).filter(|(_, signal, _)| signal.identity != MIGRATION_CLIENT);
+    Ok(Some(of_users.filter(|(.., patch)| adds_actions(patch)).map(|(_, signal, _)| signal.identity.clone()).collect()))
 }
 
 pub fn adds_actions(patch: &SchedulePatch) -> bool {

@@ -193,9 +193,10 @@ impl Server {
 
     pub(crate) fn note_unrecorded_since(&self, time: i64) {
         self.unrecorded_since.get_or_init(|| time);
+        self.note_interruption();
     }
 
-    /// Returns whether an earlier command is known to have left no record, even if this one can.
+    /// Returns whether an earlier command may have left no record, even if this one can.
     pub(crate) fn follows_unrecorded(&self) -> bool {
         self.unrecorded_since.get().is_some()
     }

@@ -102,7 +102,6 @@ pub async fn undo(migration: &Migration) -> anyhow::Result<bool> {
 pub async fn note_earlier_commands(source: &Server, import: &Namespace) -> anyhow::Result<()> {
     if !has_only_copied(import) && !late::can_record(source).await? {
         source.note_unrecorded_since(import.import_epoch - CLOCK_MARGIN);
-        source.note_interruption();
     }
     Ok(())
 }

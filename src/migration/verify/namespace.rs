@@ -196,7 +196,7 @@ async fn compare_schedules(
                 report.uncertain(because("it differs, by a later update or by the recovery"))
             }
             Some(_) if has_late_actions.is_none() => report.uncertain(because(
-                "the source does not show its scheduler's history, so a later trigger or backfill may wait or have been skipped there",
+                "the target may lack a later trigger or backfill: the source hides its scheduler's history, or `finish` has repeated one",
             )),
             Some(_) => report.count("schedules", 1),
         }
