@@ -6,7 +6,7 @@ use super::missed::BACKFILL;
 use super::note::Steps;
 use super::requests::{Request, Requests};
 use super::timing::{self, Update};
-use super::{LAG_MAX, Schedule, Span, change, describe, jitter, outdated_note, scheduler, times};
+use super::{LAG_MAX, Schedule, Span, change, describe, jitter, outdated_note, times};
 use crate::server::Server;
 use crate::{now, rfc3339, uncertain};
 
@@ -25,10 +25,10 @@ pub async fn name(server: &Server, id: &str, schedule: &Schedule, had_note: bool
         None => Requests::read(server, id, 0).await?,
     };
     let Some(requests) = requests else {
-        let may_be = server.was_interrupted() && !had_note && !schedule.state().paused;
-        if may_be && !scheduler::is_chasm(server, id).await? {
+        // `resume_all` names a schedule whose latest run cannot be read either.
+        if server.was_interrupted() && !had_note && Requests::read(server, id, now()).await?.is_some() {
             uncertain::name(server, format!(
-                "{server} does not show whether a user has ended an interrupted command's pause of the schedule {id:?}: {BACKFILL}"
+                "{server} does not show whether a user has ended or replaced an interrupted command's pause of the schedule {id:?}: {BACKFILL}"
             )).await?;
         }
         return Ok(None);
