@@ -948,15 +948,26 @@ async def no_command_that_may_write_it_at_last_forgets_a_request(case):
     assert "skips the times from" in await case.commands.run(*UNDO, "--force", code=1)
 
 
-async def finish_doubts_a_users_pause_beyond_the_runs_that_it_reads(case):
-    await case.pause()
-    await case.schedule.describe()  # Temporal would drop a request that it has not handled before the next.
-    await case.schedule.pause(note="stop")
+async def outrun_the_pause(case):
     for _ in range(25):
         await case.state()
         await case.client.get_workflow_handle("temporal-sys-scheduler:job").signal("force-continue-as-new")
         await asyncio.sleep(1)  # Temporal holds back a run that follows the last one sooner.
+
+
+async def finish_doubts_a_users_pause_beyond_the_runs_that_it_reads(case):
+    await case.pause()
+    await case.schedule.describe()  # Temporal would drop a request that it has not handled before the next.
+    await case.schedule.pause(note="stop")
+    await outrun_the_pause(case)
     assert "ended or replaced an interrupted command's pause" in await case.commands.run(*FINISH, code=1)
+    await case.commands.run(*FINISH, ACKNOWLEDGE)
+
+
+async def and_what_has_crossed_its_own_pause_there(case):
+    await case.pause()
+    await outrun_the_pause(case)
+    assert UNREADABLE in await case.commands.run(*FINISH, ACKNOWLEDGE, code=1)
     await case.commands.run(*FINISH, ACKNOWLEDGE)
 
 
@@ -1698,6 +1709,7 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         undo_names_those_times_in_a_later_run_of_the_scheduler,
         so_does_one_that_may_not_write_the_namespaces_data,
         finish_doubts_a_users_pause_beyond_the_runs_that_it_reads,
+        and_what_has_crossed_its_own_pause_there,
         so_does_a_finish_that_may_write_it_at_last,
         no_command_that_may_write_it_at_last_forgets_a_request,
         undo_names_those_times_after_later_ones_have_used_up_the_limit,

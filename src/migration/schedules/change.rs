@@ -14,7 +14,7 @@ use proto::temporal::api::schedule::v1::{Schedule as Definition, SchedulePatch, 
 use proto::temporal::api::workflowservice::v1::{PatchScheduleRequest, UpdateScheduleRequest};
 use tokio::time::{Instant, sleep};
 
-use super::requests::Requests;
+use super::requests::{Request, Requests};
 use super::{Schedule, describe, failed_since, missed, outdated_note, scheduler};
 use crate::condition::Condition;
 use crate::server::{Failed, Server};
@@ -69,6 +69,7 @@ async fn repeat_lost(
     requests: &Requests,
 ) -> anyhow::Result<Option<Schedule>> {
     if read.has_note() {
+        name_if_out_of_reach(server, id, requests).await?;
         outdated_note::name_overwritten(server, id, requests).await?;
     }
     if let Some(repeated) = repeat_dropped(server, id, requests).await? {
@@ -89,6 +90,17 @@ async fn repeat_lost(
     }
     let Some(pause) = note else { return Ok(Some(read)) };
     send(server, id, &read, SchedulePatch { pause, ..Default::default() }).await
+}
+
+/// Names a schedule if its scheduler's history no longer has the request that has left the note, and thus those that have crossed it.
+async fn name_if_out_of_reach(server: &Server, id: &str, recent: &Requests) -> anyhow::Result<()> {
+    if server.is_everstep() || recent.last(Request::is_own).is_some() || scheduler::is_chasm(server, id).await? {
+        return Ok(());
+    }
+    match Requests::until(server, id, Request::is_own, 0).await? {
+        Some(_) => Ok(()),
+        None => missed::name_unreadable(server, id).await,
+    }
 }
 
 /// Repeats a user's patch that Temporal has dropped for the migration's latest, and returns the schedule as it is then. The migration's

@@ -92,7 +92,7 @@ pub async fn name_unreadable(server: &Server, id: &str) -> anyhow::Result<()> {
 pub fn unreadable(server: &Server, id: &str) -> String {
     format!(
         "{server} does not show the history of the scheduler of {id:?}. If a `finish` has paused that schedule, it may repeat \
-         or skip times of the pause, as after a delayed request or a user's request, and may lack a user's trigger: look for \
+         or skip times of the pause, as after a delayed request or a user's request, and may lack a user's trigger, backfill or pause: look for \
          workflows that have run twice, and {BACKFILL}"
     )
 }
