@@ -182,26 +182,33 @@ async fn compare_schedules(
                     "the target may lack a trigger or a backfill: look for its workflows there before you repeat it",
                 ));
             }
-            Some(copy) if original.state().paused && !copy.is_paused() => {
-                report.uncertain(because("a user has paused it at the source, or resumed it at the target"))
-            }
-            Some(copy)
-                if !source.is_everstep()
-                    && original.is_paused_by_user()
-                    && copy.state().notes != original.state().notes =>
-            {
-                report.uncertain(because("it is paused with another note on each side"))
-            }
-            Some(copy) if is_recovered && essence(&copy) != essence(&original) => {
-                report.uncertain(because("it differs, by a later update or by the recovery"))
-            }
-            Some(_) if has_late_actions.is_none() => report.uncertain(because(
-                "the target may lack a later trigger or backfill: the source hides its scheduler's history, or `finish` has repeated one",
-            )),
-            Some(_) => report.count("schedules", 1),
+            Some(copy) => match doubt(source, (&original, &copy), is_recovered, has_late_actions.is_none()) {
+                Some(reason) => report.uncertain(because(reason)),
+                None => report.count("schedules", 1),
+            },
         }
     }
     Ok(())
+}
+
+/// Returns why a schedule's copy may be wrong, although no difference is certain.
+fn doubt(
+    source: &Server,
+    (original, copy): (&Schedule, &Schedule),
+    is_recovered: bool,
+    may_lack_actions: bool,
+) -> Option<&'static str> {
+    if original.state().paused && !copy.is_paused() {
+        Some("a user has paused it at the source, or resumed it at the target")
+    } else if !source.is_everstep() && original.is_paused_by_user() && copy.state().notes != original.state().notes {
+        Some("it is paused with another note on each side")
+    } else if is_recovered && essence(copy) != essence(original) {
+        Some("it differs, by a later update or by the recovery")
+    } else {
+        may_lack_actions.then_some(
+            "the target may lack a later trigger or backfill: the source hides its scheduler's history, or `finish` has repeated one",
+        )
+    }
 }
 
 /// Returns what a migration has yet to do to the target's schedule. A note that an update has written back is only uncertain.
