@@ -1535,6 +1535,17 @@ async def a_users_pause_that_crosses_a_killed_undo_is_repeated(case, then=None):
     assert await case.state() == sdk.ScheduleState("stop", paused=True)
 
 
+async def finish_repeats_it_too_from_an_earlier_run_of_the_scheduler(case):
+    await case.pause()
+    async with case.killed([*UNDO, "--force"], "PatchSchedule", LAST_PATCH):
+        await case.schedule.pause(note="stop")
+    await continue_as_new(case)
+    assert CROSSED in await case.commands.run(*FINISH, code=1)
+    await case.commands.run(*FINISH, ACKNOWLEDGE)
+    target = await Client.connect(case.target.address, namespace=case.namespace)
+    assert (await target.get_schedule_handle("job").describe()).schedule.state == sdk.ScheduleState("stop", paused=True)
+
+
 async def a_users_pause_does_not_hide_a_backfill_that_a_killed_finish_has_displaced(case):
     async def has_run():
         return (await case.times()).count(displaced)
@@ -1756,6 +1767,7 @@ def test_no_time_is_skipped_or_repeated_and_no_change_of_a_user_is_lost(tmp_path
         a_backfill_in_progress_is_refused,
         a_users_pause_that_crosses_finish_moves_along,
         a_users_pause_that_crosses_a_killed_undo_is_repeated,
+        finish_repeats_it_too_from_an_earlier_run_of_the_scheduler,
         so_is_one_in_an_earlier_run_of_the_scheduler,
         a_backfill_that_a_users_pause_displaces_is_named,
         an_unpause_that_crosses_the_backfill_repeats_no_time,

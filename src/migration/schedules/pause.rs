@@ -37,7 +37,7 @@ pub async fn require_possible(server: &Server, id: &str, schedule: &Schedule) ->
 pub async fn pause(server: &Server, id: &str, obstacle: Option<Obstacle>) -> anyhow::Result<Option<Schedule>> {
     let mut had_note = false;
     for _ in 0..STEPS_MAX {
-        let Some(schedule) = describe_informed(server, id).await? else { return Ok(None) };
+        let Some(mut schedule) = describe_informed(server, id).await? else { return Ok(None) };
         if let Some(obstacle) = obstacle {
             obstacle.require_paused_by_user(&schedule)?;
         }
@@ -52,6 +52,9 @@ pub async fn pause(server: &Server, id: &str, obstacle: Option<Obstacle>) -> any
         }
         if may_be_taken_over && (had_note || server.interrupted_since().is_some()) {
             backfill::check(server, id).await?;
+            // The new pause would hide a user's that an earlier command's last request has ended.
+            let Some(restored) = change::restore(server, id, schedule).await? else { return Ok(None) };
+            schedule = restored;
         }
         uncertain::require_no_new(server).await?;
         require_possible(server, id, &schedule).await?;
