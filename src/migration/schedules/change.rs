@@ -68,6 +68,9 @@ async fn repeat_lost(
     mut read: Schedule,
     requests: &Requests,
 ) -> anyhow::Result<Option<Schedule>> {
+    if requests.may_hide_crossing() {
+        missed::name_lasting_doubt(server, id).await?;
+    }
     if read.has_note() {
         name_if_out_of_reach(server, id, requests).await?;
         outdated_note::name_overwritten(server, id, requests).await?;

@@ -152,6 +152,10 @@ pub struct Requests {
     all: Vec<Request>,
     /// Whether the events that were read include a failure of the scheduler.
     has_failure: bool,
+    /// The time of the oldest event that was read.
+    oldest: i64,
+    /// The run before that event cannot be read.
+    is_cut_short: bool,
 }
 
 impl Requests {
@@ -194,7 +198,10 @@ impl Requests {
         };
         for _ in 0..scheduler::RUNS_MAX {
             match self.add_run(server, id, run_id, is_enough).await? {
-                None => break,
+                None => {
+                    self.is_cut_short = true;
+                    break;
+                }
                 Some(earlier) if earlier.is_empty() => return Ok(true),
                 Some(earlier) => run_id = earlier,
             }
@@ -247,6 +254,7 @@ impl Requests {
         if task.is_start_next {
             (task.number, task.began, task.has_failed) = (task.number + 1, Some(time_of(event.event_time)), false);
         }
+        self.oldest = time_of(event.event_time);
         task.has_failed |= scheduler::is_failed_task(event);
         self.has_failure |= task.has_failed || scheduler::is_failed_start(event);
         task.is_start_next = event.event_type() == EventType::WorkflowTaskCompleted;
@@ -285,13 +293,23 @@ impl Requests {
         self.all.iter().filter(|request| !request.is_update)
     }
 
+    /// Returns whether a request may have crossed the migration's latest in a run that cannot be read.
+    pub fn may_hide_crossing(&self) -> bool {
+        self.is_cut_short && self.last(Request::is_own).is_some_and(|(own, _)| own.time - CROSSING_MAX < self.oldest)
+    }
+
     /// Returns the note of the pause that a user has asked for last, if a migration's request has followed it.
     pub fn overwritten_pause(&self) -> Option<&str> {
         // A user's update may pass a migration's pause on.
-        let mut states =
-            self.all.iter().filter_map(|it| Some((it.is_own() || it.steps().pause.is_some(), it.state.as_ref()?)));
-        states.next().filter(|(is_own, _)| *is_own)?;
-        states.find(|(is_own, _)| !is_own).filter(|(_, state)| state.paused).map(|(_, state)| state.notes.as_str())
+        let is_own = |it: &Request| it.is_own() || it.steps().pause.is_some();
+        let mut states = self.all.iter().filter_map(|it| Some((it, it.state.as_ref()?))).peekable();
+        // It may pass the end of that pause on too.
+        let mut is_updated = false;
+        while states.next_if(|(it, state)| it.is_update && !is_own(it) && !state.paused).is_some() {
+            is_updated = true;
+        }
+        states.next().filter(|(it, state)| is_own(it) && !(is_updated && state.paused))?;
+        states.find(|(it, _)| !is_own(it)).filter(|(_, state)| state.paused).map(|(_, state)| state.notes.as_str())
     }
 
     /// If a user has ended the pause just before the migration's latest backfill of it, returns the span after that backfill in which
@@ -441,10 +459,33 @@ mod tests {
         let tasks = [["a", "b", MIGRATION_CLIENT].as_slice(), &["c", "b (repeated by everstep)"], &["d", "e"]];
         let end = || [EventType::WorkflowTaskStarted, EventType::WorkflowTaskCompleted].map(of_type);
         let events = tasks.iter().flat_map(|senders| senders.iter().map(|it| trigger(it)).chain(end()));
-        let requests = Requests { all: read(events.collect()), has_failure: false };
+        let requests = Requests { all: read(events.collect()), ..Default::default() };
         let others = requests.dropped_with(requests.dropped(false).expect("b is dropped"));
         assert_eq!(Vec::from_iter(others.iter().map(|it| it.identity.as_str())), ["c", "a"]);
         assert!(others[1].to_string().starts_with(r#"the trigger (by "a" at 1970-01-01T00:00:00"#));
+    }
+
+    #[test]
+    fn a_later_update_hides_an_overwritten_pause_only_if_it_ends_a_pause() {
+        let request = |identity: &str, is_update, paused| {
+            let state = Some(ScheduleState { paused, notes: identity.into(), ..Default::default() });
+            Request { identity: identity.into(), is_update, state, ..Default::default() }
+        };
+        let is_found = |is_update, has_own_paused| {
+            let own = request(MIGRATION_CLIENT, false, has_own_paused);
+            let all = vec![request("later", is_update, false), own, request("stop", false, true)];
+            Requests { all, ..Default::default() }.overwritten_pause() == Some("stop")
+        };
+        assert_eq!([is_found(true, false), is_found(true, true), is_found(false, false)], [true, false, false]);
+    }
+
+    #[test]
+    fn a_missing_run_hides_only_what_has_crossed_a_request_soon_after_it() {
+        let may_hide = |second: i64, is_cut_short| {
+            let all = vec![Request { time: second * SECOND, identity: MIGRATION_CLIENT.into(), ..Default::default() }];
+            Requests { all, oldest: 100 * SECOND, is_cut_short, ..Default::default() }.may_hide_crossing()
+        };
+        assert_eq!([may_hide(101, true), may_hide(200, true), may_hide(101, false)], [true, false, false]);
     }
 
     #[test]

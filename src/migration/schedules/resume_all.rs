@@ -8,7 +8,7 @@ use futures::{StreamExt, TryStreamExt};
 
 use super::backfill::{self, Stage};
 use super::jitter::{self, Delayed};
-use super::missed::{BACKFILL, name_unreadable, unreadable};
+use super::missed::{BACKFILL, name_lasting_doubt, name_unreadable};
 use super::resume::resume;
 use super::scheduler::is_chasm;
 use super::{Paused, Refused, STEPS_MAX};
@@ -143,12 +143,10 @@ async fn name_possible_pause(server: &Server, id: &str) -> anyhow::Result<()> {
     if is_chasm(server, id).await? {
         return Ok(());
     }
-    // Without a record the doubt never ends, so an acknowledgement holds for the command that it is given to.
-    if server.acknowledges_uncertain && !Paused::read(server).await?.may_include(id) {
-        eprintln!("not checked: {}", unreadable(server, id));
-        return Ok(());
+    match Paused::read(server).await?.may_include(id) {
+        true => name_unreadable(server, id).await,
+        false => name_lasting_doubt(server, id).await,
     }
-    name_unreadable(server, id).await
 }
 
 async fn for_each(
