@@ -139,22 +139,26 @@ pub type Members = BTreeMap<u64, String>;
 struct ProgressFile {
     shards: Vec<Progress>,
     hash: String,
-    /// The peer addresses of the cluster's nodes at that time. Version 0.3.0 neither writes nor hashes them.
+    /// The peer addresses of the cluster's nodes at that time. Version 0.3.0 neither writes them nor expects them in `hash`.
     #[serde(default)]
     members: Members,
-    /// The writer's clock, which unlike a shard's time goes back after an error. It has a hash of its own, because that version checks
-    /// the other one.
+    #[serde(default)]
+    members_hash: Option<String>,
+    /// The writer's clock, which unlike a shard's time goes back after an error. Likewise with a hash of its own.
     #[serde(default)]
     written: Option<(i64, String)>,
 }
 
 impl ProgressFile {
     fn new(shards: &[Progress], members: Members) -> Self {
-        Self { shards: shards.to_vec(), hash: Progress::hash(shards), members, written: None }
+        let members_hash = Some(hash_of_members(&members));
+        Self { shards: shards.to_vec(), hash: Progress::hash(shards), members, members_hash, written: None }
     }
 
     fn decode(object: &[u8]) -> Option<Self> {
-        serde_json::from_slice::<Self>(object).ok().filter(|file| file.hash == Progress::hash(&file.shards))
+        let file = serde_json::from_slice::<Self>(object).ok()?;
+        let has_its_members = file.members_hash.as_ref().is_none_or(|hash| *hash == hash_of_members(&file.members));
+        (file.hash == Progress::hash(&file.shards) && has_its_members).then_some(file)
     }
 }
 
@@ -168,6 +172,11 @@ pub(super) fn members_after(object: &[u8], index: u64) -> Members {
 pub(super) fn written_at(uuid: &str, object: &[u8]) -> Option<i64> {
     let (time, hash) = ProgressFile::decode(object)?.written?;
     (hash == hash_of_time(uuid, time)).then_some(time)
+}
+
+fn hash_of_members(members: &Members) -> String {
+    let lines = String::from_iter(members.iter().map(|(id, address)| format!("{id} {address}\n")));
+    blake3::hash(lines.as_bytes()).to_string()
 }
 
 fn hash_of_time(uuid: &str, time: i64) -> String {
@@ -406,8 +415,11 @@ mod tests {
     #[test]
     fn a_corrupt_progress_file_is_ignored() {
         let shards = [Progress { last: 7, until: 1234, has_ended: false }];
-        let text = String::from_utf8(Progress::encode(&shards, Members::new()).expect("numbers")).expect("JSON");
+        let members = Members::from([(4, "d:7000".into())]);
+        let text = String::from_utf8(Progress::encode(&shards, members).expect("numbers")).expect("JSON");
         assert_eq!(Progress::decode(text.as_bytes()), shards);
-        assert_eq!(Progress::decode(text.replace(":1234", ":9234").as_bytes()), []);
+        for (old, new) in [(":1234", ":9234"), ("d:7000", "e:7000"), ("\"4\"", "\"5\""), ("members\"", "membert\"")] {
+            assert_eq!(Progress::decode(text.replace(old, new).as_bytes()), [], "{new}");
+        }
     }
 }
