@@ -21,6 +21,7 @@ const MORE: &str = "a command has printed more findings than it could record";
 pub struct Findings {
     printed: BTreeSet<String>,
     recorded: BTreeSet<String>,
+    acknowledged: BTreeSet<String>,
 }
 
 impl Findings {
@@ -52,6 +53,17 @@ pub async fn name(server: &Server, finding: String) -> anyhow::Result<()> {
              schedule: {Unacknowledged}"
         ),
         Err(failed) => return Err(failed.into()),
+    }
+    Ok(())
+}
+
+/// Like [`name`], where no step ends the doubt, so that an acknowledgement must hold for the command that it is given to.
+pub async fn name_lasting(server: &Server, finding: String) -> anyhow::Result<()> {
+    if !server.acknowledges_uncertain {
+        return name(server, finding).await;
+    }
+    if server.findings.lock().await.acknowledged.insert(finding.clone()) {
+        eprintln!("not checked: {finding}");
     }
     Ok(())
 }

@@ -69,7 +69,7 @@ async fn repeat_lost(
     requests: &Requests,
 ) -> anyhow::Result<Option<Schedule>> {
     if requests.may_hide_crossing() {
-        missed::name_lasting_doubt(server, id).await?;
+        uncertain::name_lasting(server, missed::unreadable(server, id)).await?;
     }
     if read.has_note() {
         name_if_out_of_reach(server, id, requests).await?;

@@ -89,15 +89,6 @@ pub async fn name_unreadable(server: &Server, id: &str) -> anyhow::Result<()> {
     uncertain::name(server, unreadable(server, id)).await
 }
 
-/// Likewise where no step ends the doubt, so that an acknowledgement must hold for the command that it is given to.
-pub async fn name_lasting_doubt(server: &Server, id: &str) -> anyhow::Result<()> {
-    if !server.acknowledges_uncertain {
-        return name_unreadable(server, id).await;
-    }
-    eprintln!("not checked: {}", unreadable(server, id));
-    Ok(())
-}
-
 pub fn unreadable(server: &Server, id: &str) -> String {
     format!(
         "{server} does not show the history of the scheduler of {id:?}. If a `finish` has paused that schedule, it may repeat \

@@ -8,7 +8,7 @@ use futures::{StreamExt, TryStreamExt};
 
 use super::backfill::{self, Stage};
 use super::jitter::{self, Delayed};
-use super::missed::{BACKFILL, name_lasting_doubt, name_unreadable};
+use super::missed::{BACKFILL, name_unreadable, unreadable};
 use super::resume::resume;
 use super::scheduler::is_chasm;
 use super::{Paused, Refused, STEPS_MAX};
@@ -128,9 +128,9 @@ async fn try_each(server: &Server, ids: &[String], wait: Wait, later: CheckedBy)
             waiting.len(),
             Vec::from_iter(waiting.iter().take(NAMED_MAX))
         );
-        // The times can wait for days, so an acknowledgement holds for the command that it is given to.
-        match later == CheckedBy::Operator && !server.acknowledges_uncertain {
-            true => uncertain::name(server, finding).await?,
+        match later == CheckedBy::Operator {
+            // The times can wait for days.
+            true => uncertain::name_lasting(server, finding).await?,
             false => eprintln!("not checked: {finding}"),
         }
     }
@@ -145,7 +145,7 @@ async fn name_possible_pause(server: &Server, id: &str) -> anyhow::Result<()> {
     }
     match Paused::read(server).await?.may_include(id) {
         true => name_unreadable(server, id).await,
-        false => name_lasting_doubt(server, id).await,
+        false => uncertain::name_lasting(server, unreadable(server, id)).await,
     }
 }
 

@@ -95,9 +95,19 @@ pub async fn was_given_actions(server: &Server, id: &str, since: i64) -> Result<
 
 /// Likewise returns the identities of those clients.
 pub async fn senders_of_actions(server: &Server, id: &str, since: i64) -> Result<Option<Vec<String>>, Failed> {
+    let Some(patches) = patches_of_users(server, id, since).await? else { return Ok(None) };
+    Ok(Some(patches.into_iter().filter(|(_, patch)| adds_actions(patch)).map(|(sender, _)| sender).collect()))
+}
+
+/// Returns the patches that clients have sent after a time, each with its sender's identity.
+async fn patches_of_users(
+    server: &Server,
+    id: &str,
+    since: i64,
+) -> Result<Option<Vec<(String, SchedulePatch)>>, Failed> {
     let Some(events) = readable_since(server, id, since, |_| false).await? else { return Ok(None) };
     let of_users = events.iter().filter_map(request).filter(|(_, signal, _)| signal.identity != MIGRATION_CLIENT);
-    Ok(Some(of_users.filter(|(.., patch)| adds_actions(patch)).map(|(_, signal, _)| signal.identity.clone()).collect()))
+    Ok(Some(of_users.map(|(_, signal, patch)| (signal.identity.clone(), patch)).collect()))
 }
 
 pub fn adds_actions(patch: &SchedulePatch) -> bool {
@@ -121,9 +131,10 @@ pub async fn resumption(server: &Server, id: &str, since: i64) -> Result<Option<
 
 /// Returns the spans that clients have asked to backfill after a time, or `None` if the workflow cannot be read.
 pub async fn backfilled_by_users(server: &Server, id: &str, since: i64) -> Result<Option<Vec<Span>>, Failed> {
-    let Some(events) = readable_since(server, id, since, |_| false).await? else { return Ok(None) };
-    let of_users = events.iter().filter_map(request).filter(|(_, signal, _)| signal.identity != MIGRATION_CLIENT);
-    Ok(Some(of_users.flat_map(|(.., patch)| patch.backfill_request).map(|backfill| span(&backfill)).collect()))
+    let Some(patches) = patches_of_users(server, id, since).await? else { return Ok(None) };
+    Ok(Some(
+        patches.into_iter().flat_map(|(_, patch)| patch.backfill_request).map(|backfill| span(&backfill)).collect(),
+    ))
 }
 
 pub fn span(backfill: &BackfillRequest) -> Span {
