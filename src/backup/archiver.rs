@@ -8,6 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::anyhow;
 use everstep_base::config::Backup;
 use everstep_base::{boxed, periodic};
 use everstep_cluster::{ReadOnly, SYSTEM_SHARD, Server};
@@ -124,7 +125,8 @@ impl Archiver {
             sleep(self.settings.log_every).await;
             if let Some(mut next) = self.next_listing.try_lock().ok().filter(|next| **next <= Instant::now()) {
                 let listed = self.list_again(copies).await.map(|due| *next = due);
-                self.report(Some(copies), Part::Listings, listed);
+                let ahead = copies.known().stored.shard_ahead();
+                self.report(Some(copies), Part::Listings, ahead.map_or(listed, |problem| Err(anyhow!("{problem}"))));
             }
         }
     }

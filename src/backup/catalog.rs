@@ -4,7 +4,7 @@
 //! The catalog is built from object listings and snapshot manifests. It reads no snapshot files or log segments, so it
 //! finds missing objects but not corrupt contents; `verify` finds those.
 
-use std::fmt;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
@@ -12,18 +12,22 @@ use everstep_base::boxed;
 use everstep_objectstore::{Damaged, KeyError};
 use futures::{StreamExt, TryStreamExt, stream};
 use statemachine::state::Split;
+use statemachine::time::MINUTE;
 
-use super::Storage;
+use super::checksum::Decoded;
 use super::objects::{
     CLUSTER, Description, ENCRYPTED_FORMAT, Missing, PROGRESS, Progress, ShardObjects, SnapshotName, file_path,
     in_cluster,
 };
 use super::ranges::{TimeRange, ago, format_time, missing};
+use super::{Problem, Storage};
 
 /// Maximum number of snapshot manifests that are read concurrently.
 const READS_MAX: usize = 16;
 /// A backup that is older has stopped, or was set back.
 pub(super) const AGE_MAX: Duration = Duration::from_hours(1);
+/// How far one time may be ahead of another of the same instant. A round of copying the logs can take minutes.
+pub(super) const LEAD_MAX: i64 = 5 * MINUTE;
 
 /// One cluster's objects in a backup storage.
 #[derive(Debug, Clone, Default)]
@@ -38,80 +42,8 @@ pub struct StoredCluster {
     pub(super) splits: Vec<Split>,
     /// `progress.json` has shards that `cluster.json` does not know.
     pub(super) lacks_splits: bool,
-}
-
-/// A missing or damaged part of a backup.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Problem {
-    NoDescription,
-    OldDescription,
-    NoProgress,
-    NoSnapshot { shard: usize },
-    NoSnapshotAfterGap,
-    LostManifest { shard: usize, snapshot: SnapshotName },
-    LostFile { shard: usize, snapshot: SnapshotName, path: String },
-    LostEntries { shard: usize, entries: Missing },
-    Damaged { shard: usize, path: String },
-    MissingMoments(TimeRange),
-    Stopped { latest: i64 },
-    NotWritten { since: i64 },
-    NoTimeOfWriting,
-    InTheFuture { latest: i64 },
-}
-
-impl fmt::Display for Problem {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NoDescription => write!(f, "{CLUSTER} is missing or damaged"),
-            Self::OldDescription => write!(f, "{CLUSTER} is from before a split, and hides all later changes"),
-            Self::NoProgress => write!(f, "{PROGRESS} is missing or damaged, so later changes may be lost unnoticed"),
-            Self::NoSnapshot { shard } => write!(f, "shard {shard} has no snapshot"),
-            Self::NoSnapshotAfterGap => {
-                write!(
-                    f,
-                    "a snapshot after the last gap is missing or has yet to be copied, so later changes cannot be restored"
-                )
-            }
-            Self::LostManifest { shard, snapshot } => {
-                let record = in_cluster(*shard, &snapshot.expected_path());
-                write!(f, "{shard}/{} is damaged or missing; {record} names it", snapshot.path())
-            }
-            Self::LostFile { shard, snapshot, path } => {
-                write!(f, "{shard}/{path} is missing or damaged; {shard}/{} needs it", snapshot.path())
-            }
-            Self::LostEntries { shard, entries: Missing { first, last } } => {
-                write!(f, "the log of shard {shard} has lost the entries {first} to {last}")
-            }
-            Self::Damaged { shard, path } => write!(f, "{shard}/{path} is damaged"),
-            Self::MissingMoments(TimeRange { from, until }) => {
-                write!(f, "the moments from {} to {} cannot be restored", format_time(*from), format_time(*until))
-            }
-            Self::Stopped { latest } => {
-                write!(
-                    f,
-                    "the moments after {} cannot be restored: the backup has stopped, or was set back",
-                    format_time(*latest)
-                )
-            }
-            Self::NotWritten { since } => write!(
-                f,
-                "{PROGRESS} was last written at {}, so the backup has stopped while the cluster's time was ahead, or the \
-                 clock of the storage or of its writer is behind, or version 0.2.0 has continued it",
-                format_time(*since)
-            ),
-            Self::NoTimeOfWriting => write!(
-                f,
-                "{PROGRESS} does not show when it was written, so the backup may have stopped unnoticed: it is damaged or another \
-                 cluster's, or a promoted standby or a version before 0.4.0 has written it"
-            ),
-            Self::InTheFuture { latest } => write!(
-                f,
-                "the latest moment, {}, is in the future, so the backup may have stopped unnoticed: this machine's clock is \
-                 behind, or the cluster's has been ahead",
-                format_time(*latest)
-            ),
-        }
-    }
+    pub(super) description_has_checksum: bool,
+    pub(super) progress_has_checksum: bool,
 }
 
 impl StoredCluster {
@@ -119,13 +51,13 @@ impl StoredCluster {
     pub(super) async fn read(storage: &Storage, uuid: &str) -> anyhow::Result<Self> {
         let progress = read_progress(storage, uuid).await?;
         let text = storage.read_plain(&format!("{uuid}/{CLUSTER}")).await?.unwrap_or_default();
-        let description = serde_json::from_slice::<Description>(&text).ok();
-        if let Some(description) = description.filter(Description::is_consistent) {
+        if let Some(Decoded { contents: description, has_checksum }) = Description::decode(uuid, &text) {
             check_format(storage, uuid, &description)?;
-            // `cluster.json` has no checksum, and a shard count that is too low would make a restore skip shards. So
-            // trust the count only if no further shard has snapshots.
+            // The file may be outdated or lack a checksum, and a shard count that is too low would make a restore skip shards.
+            // So trust the count only if no further shard has snapshots.
             if storage.list(&format!("{uuid}/{}/snapshots", description.data_shards + 1)).await?.is_empty() {
-                return Self::list(storage, uuid, description, &progress).await;
+                let listed = Self::list(storage, uuid, description, progress).await?;
+                return Ok(Self { description_has_checksum: has_checksum, ..listed });
             }
         }
         Ok(Self { uuid: uuid.into(), ..Self::default() })
@@ -133,14 +65,14 @@ impl StoredCluster {
 
     /// Like `read`, but takes the cluster's description from the caller instead of `cluster.json`.
     pub(super) async fn read_as(storage: &Storage, uuid: &str, description: Description) -> anyhow::Result<Self> {
-        Self::list(storage, uuid, description, &read_progress(storage, uuid).await?).await
+        Self::list(storage, uuid, description, read_progress(storage, uuid).await?).await
     }
 
     async fn list(
         storage: &Storage,
         uuid: &str,
         description: Description,
-        progress: &[Progress],
+        Decoded { contents: progress, has_checksum }: Decoded<Vec<Progress>>,
     ) -> anyhow::Result<Self> {
         let first_shards = description.first_shards();
         let Description { cluster_id, data_shards, records_gaps, splits, .. } = description;
@@ -150,7 +82,17 @@ impl StoredCluster {
             shards.push(ShardObjects { progress: progress.get(shard).copied(), ..objects });
         }
         let lacks_splits = progress.len() > shards.len();
-        Ok(Self { uuid: uuid.into(), cluster_id, shards, records_gaps, first_shards, splits, lacks_splits })
+        Ok(Self {
+            uuid: uuid.into(),
+            cluster_id,
+            shards,
+            records_gaps,
+            first_shards,
+            splits,
+            lacks_splits,
+            description_has_checksum: false,
+            progress_has_checksum: has_checksum,
+        })
     }
 
     /// Returns the path of a shard's folder in the backup storage.
@@ -230,7 +172,17 @@ impl StoredCluster {
         if problems.is_empty() && self.lacks_latest_moment() {
             problems.push(Problem::NoSnapshotAfterGap);
         }
+        problems.extend(self.shard_ahead());
         problems
+    }
+
+    /// Finds a shard whose time was far ahead of another's in the latest round. The latest moment is that of the slowest shard,
+    /// so it looks recent, but lacks the changes of this one.
+    pub(super) fn shard_ahead(&self) -> Option<Problem> {
+        let of_shard = |shard: usize| Some((self.shards[shard].progress.filter(|it| !it.has_ended)?.until, shard));
+        let times = BTreeSet::from_iter((0..self.shards.len()).filter_map(of_shard));
+        let (&(slowest, _), &(until, shard)) = (times.first()?, times.last()?);
+        (until.saturating_sub(slowest) > LEAD_MAX).then_some(Problem::ShardAhead { shard, until })
     }
 
     /// Returns whether these entries are missing because the cluster purged them before Everstep 0.2.0 could copy them.
@@ -258,8 +210,8 @@ fn check_format(storage: &Storage, uuid: &str, description: &Description) -> any
 }
 
 /// Must come before other reads, because `progress.json` is written after the objects that it refers to.
-pub(super) async fn read_progress(storage: &Storage, uuid: &str) -> anyhow::Result<Vec<Progress>> {
-    Ok(Progress::decode(&storage.read_plain(&format!("{uuid}/{PROGRESS}")).await?.unwrap_or_default()))
+pub(super) async fn read_progress(storage: &Storage, uuid: &str) -> anyhow::Result<Decoded<Vec<Progress>>> {
+    Ok(Progress::decode(uuid, &storage.read_plain(&format!("{uuid}/{PROGRESS}")).await?.unwrap_or_default()))
 }
 
 async fn list_shard(storage: &Storage, uuid: &str, shard: usize) -> anyhow::Result<ShardObjects> {
@@ -395,6 +347,18 @@ mod tests {
         assert_eq!(cluster.problems(), []);
         cluster.shards[0].snapshots.pop_last();
         assert_eq!(cluster.problems(), [Problem::NoSnapshotAfterGap]);
+    }
+
+    #[test]
+    fn a_shard_that_is_far_ahead_is_a_problem_unless_the_others_have_ended() {
+        let problems = |minutes: i64, has_ended| {
+            let mut shards = vec![ShardObjects::example(&[(1, MS)], &[(2, 9, 2 * MS)]); 2];
+            shards[0].progress = Some(Progress { last: 9, until: MINUTE, has_ended });
+            shards[1].progress = Some(Progress { last: 9, until: minutes * MINUTE, has_ended: false });
+            StoredCluster { shards, first_shards: 1, ..StoredCluster::default() }.problems()
+        };
+        assert_eq!([problems(6, false), problems(7, true)], [[], []]);
+        assert_eq!(problems(7, false), [Problem::ShardAhead { shard: 1, until: 7 * MINUTE }]);
     }
 
     #[test]

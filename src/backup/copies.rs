@@ -20,7 +20,7 @@ use super::checks::FileChecks;
 use super::log_copy::LogCopy;
 use super::objects::{CLUSTER, Description, ENCRYPTED_FORMAT, Missing, PROGRESS, Progress, ShardObjects, in_cluster};
 use super::source::SourceCluster;
-use super::{Source, Storage, StoredCluster};
+use super::{Source, Storage, StoredCluster, checksum};
 
 /// While `create` copies snapshots, it copies the logs this often.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
@@ -279,7 +279,7 @@ impl Copies {
         }));
         logs.iter()
             .for_each(|log| progress[log.shard] = Progress { has_ended: !live.contains(&log.shard), ..log.progress() });
-        let object = Progress::encode_as_written(&self.source.uuid, &progress, self.source.members())?;
+        let object = Progress::encode(&self.source.uuid, &progress, self.source.members())?;
         self.storage.write_plain(&format!("{}/{PROGRESS}", self.source.uuid), object.into()).await?;
         for (objects, progress) in self.known().stored.shards.iter_mut().zip(progress) {
             objects.progress = Some(progress);
@@ -334,7 +334,7 @@ impl Copies {
         if !self.storage.keys().is_empty() {
             description.format = ENCRYPTED_FORMAT;
         }
-        let text = serde_json::to_vec(&description)?;
+        let text = checksum::encode(&self.source.uuid, &description)?;
         self.storage.write_plain(&format!("{}/{CLUSTER}", self.source.uuid), text.into()).await
     }
 

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! <UUID of the cluster>/cluster.json                       its name, the number of its data shards, and their splits
-//! <UUID of the cluster>/progress.json                      how far the latest copy has come in each shard, when, and the members
+//! <UUID of the cluster>/progress.json                      how far the latest copy has come in each shard, and the members
 //! <UUID of the cluster>/claims/<seal number>               the promoted standby, a recovery, or that the seal was undone
 //! <UUID of the cluster>/seals/<seal number>                the cluster used this storage when it was sealed
 //! <UUID of the cluster>/<shard>/files/<hash>               files of snapshots, each stored once
@@ -16,12 +16,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use everstep_base::clock;
 use proto::Message;
 use proto::everstep::peer::v1::{SnapshotFile, SnapshotManifest};
 use serde::{Deserialize, Serialize};
 use statemachine::split::layout;
 use statemachine::state::Split;
+
+use super::checksum::{self, Decoded};
 
 pub(super) const CLUSTER: &str = "cluster.json";
 pub(super) const PROGRESS: &str = "progress.json";
@@ -68,8 +69,13 @@ impl Description {
         self.first_shards.unwrap_or(self.data_shards)
     }
 
-    /// Returns whether the numbers, which have no checksum, fit the splits.
-    pub(super) fn is_consistent(&self) -> bool {
+    /// Decodes the `cluster.json` of the cluster `uuid`, unless it is damaged.
+    pub(super) fn decode(uuid: &str, object: &[u8]) -> Option<Decoded<Self>> {
+        checksum::decode::<Self>(uuid, object).filter(|file| file.contents.is_consistent())
+    }
+
+    /// Returns whether the numbers fit the splits. A file that was corrected by hand has no checksum.
+    fn is_consistent(&self) -> bool {
         let (first, splits) = (self.first_shards(), &self.splits);
         let children = splits.iter().map(|split| split.children.len()).sum::<usize>();
         self.data_shards <= SHARDS_MAX
@@ -138,49 +144,25 @@ pub type Members = BTreeMap<u64, String>;
 #[derive(Serialize, Deserialize)]
 struct ProgressFile {
     shards: Vec<Progress>,
+    /// Of `shards`. Version 0.3.0 requires it.
     hash: String,
-    /// The peer addresses of the cluster's nodes at that time. Version 0.3.0 neither writes them nor expects them in `hash`.
+    /// The peer addresses of the cluster's nodes at that time. Version 0.3.0 does not write them.
     #[serde(default)]
     members: Members,
-    #[serde(default)]
-    members_hash: Option<String>,
-    /// The writer's clock, which unlike a shard's time goes back after an error. Likewise with a hash of its own.
-    #[serde(default)]
-    written: Option<(i64, String)>,
 }
 
 impl ProgressFile {
-    fn new(shards: &[Progress], members: Members) -> Self {
-        let members_hash = Some(hash_of_members(&members));
-        Self { shards: shards.to_vec(), hash: Progress::hash(shards), members, members_hash, written: None }
-    }
-
-    fn decode(object: &[u8]) -> Option<Self> {
-        let file = serde_json::from_slice::<Self>(object).ok()?;
-        let has_its_members = file.members_hash.as_ref().is_none_or(|hash| *hash == hash_of_members(&file.members));
-        (file.hash == Progress::hash(&file.shards) && has_its_members).then_some(file)
+    fn decode(uuid: &str, object: &[u8]) -> Option<Decoded<Self>> {
+        checksum::decode::<Self>(uuid, object)
+            .filter(|file| file.contents.hash == Progress::hash(&file.contents.shards))
     }
 }
 
 /// Returns the members that `progress.json` names, if the backup has entries of the system shard after `index`.
-pub(super) fn members_after(object: &[u8], index: u64) -> Members {
+pub(super) fn members_after(uuid: &str, object: &[u8], index: u64) -> Members {
     let is_later = |file: &ProgressFile| file.shards.first().is_some_and(|system| system.last > index);
-    ProgressFile::decode(object).filter(is_later).map(|file| file.members).unwrap_or_default()
-}
-
-/// Returns when `progress.json` was written for the cluster `uuid`, by its writer's clock.
-pub(super) fn written_at(uuid: &str, object: &[u8]) -> Option<i64> {
-    let (time, hash) = ProgressFile::decode(object)?.written?;
-    (hash == hash_of_time(uuid, time)).then_some(time)
-}
-
-fn hash_of_members(members: &Members) -> String {
-    let lines = String::from_iter(members.iter().map(|(id, address)| format!("{id} {address}\n")));
-    blake3::hash(lines.as_bytes()).to_string()
-}
-
-fn hash_of_time(uuid: &str, time: i64) -> String {
-    blake3::hash(format!("{uuid} {time}").as_bytes()).to_string()
+    let file = ProgressFile::decode(uuid, object).map(|file| file.contents);
+    file.filter(is_later).map(|file| file.members).unwrap_or_default()
 }
 
 impl Progress {
@@ -189,22 +171,14 @@ impl Progress {
         shards.iter().filter(|shard| !shard.has_ended).map(|shard| shard.until).min().unwrap_or_default()
     }
 
-    pub(super) fn encode(shards: &[Self], members: Members) -> serde_json::Result<Vec<u8>> {
-        serde_json::to_vec(&ProgressFile::new(shards, members))
+    pub(super) fn encode(uuid: &str, shards: &[Self], members: Members) -> serde_json::Result<Vec<u8>> {
+        checksum::encode(uuid, &ProgressFile { shards: shards.to_vec(), hash: Self::hash(shards), members })
     }
 
-    /// Like `encode`, and records that the cluster `uuid` has been copied just now.
-    pub(super) fn encode_as_written(uuid: &str, shards: &[Self], members: Members) -> serde_json::Result<Vec<u8>> {
-        let now = clock::now();
-        serde_json::to_vec(&ProgressFile {
-            written: Some((now, hash_of_time(uuid, now))),
-            ..ProgressFile::new(shards, members)
-        })
-    }
-
-    /// Decodes `progress.json` into each shard's progress. The result is empty if the object is damaged.
-    pub(super) fn decode(object: &[u8]) -> Vec<Self> {
-        ProgressFile::decode(object).map(|file| file.shards).unwrap_or_default()
+    /// Decodes the `progress.json` of the cluster `uuid` into each shard's progress. That is empty if the object is damaged.
+    pub(super) fn decode(uuid: &str, object: &[u8]) -> Decoded<Vec<Self>> {
+        let file = ProgressFile::decode(uuid, object);
+        file.map(|file| Decoded { contents: file.contents.shards, has_checksum: file.has_checksum }).unwrap_or_default()
     }
 
     fn hash(shards: &[Self]) -> String {
@@ -385,8 +359,9 @@ mod tests {
     #[test]
     fn only_a_backup_that_is_ahead_of_a_survivor_names_the_members() {
         let members = Members::from([(4, "d:7234".into())]);
-        let object = Progress::encode(&[Progress { last: 7, ..Progress::default() }], members.clone()).expect("JSON");
-        assert_eq!([members_after(&object, 6), members_after(&object, 7)], [members, Members::new()]);
+        let object =
+            Progress::encode("a", &[Progress { last: 7, ..Progress::default() }], members.clone()).expect("JSON");
+        assert_eq!([members_after("a", &object, 6), members_after("a", &object, 7)], [members, Members::new()]);
     }
 
     #[test]
@@ -407,19 +382,17 @@ mod tests {
     }
 
     #[test]
-    fn the_time_of_writing_holds_only_for_its_own_cluster() {
-        let object = Progress::encode_as_written("a", &[], Members::new()).expect("JSON");
-        assert!(written_at("a", &object).is_some() && written_at("b", &object).is_none());
-    }
-
-    #[test]
     fn a_corrupt_progress_file_is_ignored() {
         let shards = [Progress { last: 7, until: 1234, has_ended: false }];
         let members = Members::from([(4, "d:7000".into())]);
-        let text = String::from_utf8(Progress::encode(&shards, members).expect("numbers")).expect("JSON");
-        assert_eq!(Progress::decode(text.as_bytes()), shards);
+        let text = String::from_utf8(Progress::encode("a", &shards, members).expect("numbers")).expect("JSON");
+        assert_eq!(Progress::decode("a", text.as_bytes()).contents, shards);
+        assert_eq!(Progress::decode("b", text.as_bytes()).contents, []);
         for (old, new) in [(":1234", ":9234"), ("d:7000", "e:7000"), ("\"4\"", "\"5\""), ("members\"", "membert\"")] {
-            assert_eq!(Progress::decode(text.replace(old, new).as_bytes()), [], "{new}");
+            assert_eq!(Progress::decode("a", text.replace(old, new).as_bytes()).contents, [], "{new}");
         }
+        let old = serde_json::json!({ "shards": shards, "hash": Progress::hash(&shards) }).to_string();
+        assert_eq!(Progress::decode("a", old.as_bytes()).contents, shards);
+        assert_eq!(Progress::decode("a", old.replace(":1234", ":9234").as_bytes()).contents, []);
     }
 }

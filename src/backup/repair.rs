@@ -24,7 +24,9 @@ impl Copies {
         self.known().unlisted = Some(Vec::new());
         let listed = async {
             match StoredCluster::read(&self.storage, uuid).await? {
-                stored if !stored.shards.is_empty() => anyhow::Ok((stored.records_gaps, stored)),
+                stored if !stored.shards.is_empty() => {
+                    anyhow::Ok((stored.records_gaps && stored.description_has_checksum, stored))
+                }
                 _ => Ok((false, StoredCluster::read_as(&self.storage, uuid, description).await?)),
             }
         };
@@ -92,7 +94,7 @@ impl Copies {
     /// have lost everything, or have been replaced by an older copy.
     pub(super) async fn is_still_stored(&self) -> anyhow::Result<bool> {
         let written = Vec::from_iter(self.known().stored.shards.iter().map(|it| it.progress.unwrap_or_default().last));
-        let stored = read_progress(&self.storage, &self.source.uuid).await?;
+        let stored = read_progress(&self.storage, &self.source.uuid).await?.contents;
         let has = |(shard, last): (usize, u64)| stored.get(shard).map_or(0, |progress| progress.last) >= last;
         Ok(written.into_iter().enumerate().all(has)
             && self.storage.read_plain(&format!("{}/{CLUSTER}", self.source.uuid)).await?.is_some())

@@ -14,6 +14,7 @@ use parking_lot::{Mutex, MutexGuard};
 use proto::everstep::admin::v1::admin_client::AdminClient;
 use proto::everstep::admin::v1::{ClusterStatusRequest, ClusterStatusResponse, GreetRequest, NodeStatus, ShardStatus};
 use proto::everstep::backup::v1::source_client::SourceClient;
+use proto::everstep::backup::v1::{ReadTimeRequest, ReadTimeResponse};
 use statemachine::Rule;
 use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
@@ -37,6 +38,12 @@ const STATUS_AGE_MAX: Duration = Duration::from_secs(1);
 pub struct Source {
     connector: Connector,
     addresses: Vec<String>,
+}
+
+/// The current time of a running cluster, which may differ from that of any clock.
+pub struct ClusterTime {
+    pub uuid: String,
+    pub time: i64,
 }
 
 /// The cluster that is being backed up, with its last known status.
@@ -71,6 +78,35 @@ impl Source {
         let (uuid, status) = self.ask_any(&self.addresses).await?;
         let seen = Mutex::new(Seen { status, at: Instant::now(), failures: BTreeMap::new() });
         Ok(SourceCluster { source: self.clone(), uuid, seen })
+    }
+
+    /// Asks one node after another. Only a node that reaches a majority of the system shard's voters can answer.
+    pub async fn time(&self) -> anyhow::Result<ClusterTime> {
+        let mut failures = Vec::new();
+        for address in &self.addresses {
+            match self.ask_time(address).await {
+                Ok(time) => return Ok(time),
+                Err(error) => failures.push(format!("{address}: {error:#}")),
+            }
+        }
+        bail!("{}", failures.join("; "))
+    }
+
+    async fn ask_time(&self, address: &str) -> anyhow::Result<ClusterTime> {
+        let mut client = SourceClient::new(self.connect(address)?);
+        match tokio::time::timeout(2 * ANSWER_TIMEOUT, client.read_time(ReadTimeRequest {}))
+            .await
+            .context("no answer")?
+        {
+            Ok(answer) => {
+                let ReadTimeResponse { uuid, time } = answer.into_inner();
+                Ok(ClusterTime { uuid, time })
+            }
+            Err(status) if status.code() == Code::Unimplemented => {
+                bail!("this is not the peer port of a node of version 0.4.0 or later")
+            }
+            Err(status) => Err(refused(&status)),
+        }
     }
 
     /// Returns the cluster's UUID and status from the first node that answers.

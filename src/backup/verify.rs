@@ -6,16 +6,17 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use everstep_base::{blocking, boxed, clock};
+use everstep_cluster::uuid_of;
+use everstep_raft::Rebuild;
+use statemachine::tables;
 
-use super::catalog::AGE_MAX;
+use super::catalog::{AGE_MAX, LEAD_MAX};
 use super::checks::{FileChecks, read_segment};
-use super::objects::{PROGRESS, ShardObjects, SnapshotName, written_at};
+use super::objects::{ShardObjects, SnapshotName};
 use super::ranges::{ago, missing};
 use super::rebuild::{in_scratch, rebuild};
-use super::{Problem, Storage, StoredCluster, unchecked};
-
-/// How far the cluster's time may be ahead of this machine's clock.
-const LEAD_MAX: i64 = 5 * statemachine::time::MINUTE;
+use super::standby::claims::Claims;
+use super::{ClusterTime, Problem, Storage, StoredCluster, unchecked};
 
 /// Result of reading a cluster's backup.
 #[derive(Debug, Clone)]
@@ -25,8 +26,8 @@ pub struct Verified {
     /// Number of intact objects.
     pub objects: usize,
     pub problems: Vec<Problem>,
-    /// When the backup last wrote its progress, if that is known.
-    written: Option<i64>,
+    /// The UUID of a standby that has taken the cluster's place, or `RECOVERED`.
+    pub successor: Option<String>,
 }
 
 impl Verified {
@@ -36,18 +37,23 @@ impl Verified {
     }
 
     /// Counts it as a problem if a moment of the last `keep` cannot be restored, unless it may have yet to be copied. Only this
-    /// reveals a loss that leaves no trace in the storage. The backup's age counts from when the catalog was `listed`, because
-    /// reading all objects can take hours.
-    pub fn require_last(&mut self, keep: Duration, listed: i64) {
+    /// reveals a loss that leaves no trace in the storage.
+    ///
+    /// The backup's age counts from when the catalog was `listed`, because reading all objects can take hours. A cluster whose time
+    /// was ahead leaves a backup that looks younger than it is, which only the time that it has `answered` after the listing reveals.
+    pub fn require_last(&mut self, keep: Duration, listed: i64, answered: Option<&ClusterTime>) {
         let Some(latest) = self.cluster.latest() else { return };
         let gaps = missing(&self.cluster.ranges(), ago(keep), None);
         self.problems.extend(gaps.into_iter().map(Problem::MissingMoments));
-        self.problems.extend(match self.written {
-            _ if latest < listed - clock::nanos(keep.min(AGE_MAX)) => Some(Problem::Stopped { latest }),
-            Some(since) if since < listed - clock::nanos(AGE_MAX) => Some(Problem::NotWritten { since }),
-            _ if latest > clock::now() + LEAD_MAX => Some(Problem::InTheFuture { latest }),
-            Some(_) => None,
-            None => Some(Problem::NoTimeOfWriting),
+        self.problems.extend(self.successor.clone().map(|successor| Problem::Replaced { successor }));
+        let (now, age_at) = answered.map_or((clock::now(), listed), |it| (it.time, it.time.max(listed)));
+        self.problems.extend(match answered {
+            Some(ClusterTime { uuid, .. }) if *uuid != self.cluster.uuid => {
+                Some(Problem::OtherClusterAnswers { uuid: uuid.clone() })
+            }
+            _ if latest < age_at - clock::nanos(keep.min(AGE_MAX)) => Some(Problem::Stopped { latest }),
+            _ if latest > now.saturating_add(LEAD_MAX) => Some(Problem::InTheFuture { latest, now }),
+            _ => (!self.cluster.progress_has_checksum).then_some(Problem::OldProgress),
         });
     }
 }
@@ -56,7 +62,7 @@ impl Verified {
 /// storage could not be read. Snapshots of versions before 0.4.0 are checked in a folder below `scratch`.
 #[boxed]
 pub async fn verify(storage: &Storage, mut cluster: StoredCluster, scratch: &Path) -> anyhow::Result<Verified> {
-    let (written, mut damaged) = (last_written(storage, &cluster.uuid).await?, Vec::new());
+    let mut damaged = Vec::new();
     for (shard, objects) in cluster.shards.iter().enumerate() {
         let (mut paths, mut left) = (damaged_objects(storage, &cluster.folder(shard), objects).await?, objects.clone());
         paths.iter().for_each(|path| left.remove(path));
@@ -76,16 +82,22 @@ pub async fn verify(storage: &Storage, mut cluster: StoredCluster, scratch: &Pat
         }
     }
     problems.extend(cluster.problems());
-    Ok(Verified { objects: cluster.shards.iter().map(ShardObjects::count).sum(), cluster, problems, written })
+    if !cluster.description_has_checksum {
+        problems.extend(foreign_rows(storage, &cluster, scratch).await?);
+    }
+    let successor = Claims { storage, primary: &cluster.uuid }.successor().await?;
+    Ok(Verified { objects: cluster.shards.iter().map(ShardObjects::count).sum(), cluster, problems, successor })
 }
 
-/// Takes the earlier of two clocks: the writer's may have been ahead like the cluster's time, and the storage's shows when a
-/// copy of the backup was made.
-async fn last_written(storage: &Storage, uuid: &str) -> anyhow::Result<Option<i64>> {
-    let path = format!("{uuid}/{PROGRESS}");
-    let object = storage.read_plain(&path).await?.unwrap_or_default();
-    let Some(of_writer) = written_at(uuid, &object) else { return Ok(None) };
-    Ok(storage.raw().modified(&path).await?.timestamp_nanos_opt().map(|of_storage| of_storage.min(of_writer)))
+/// Compares a cluster's name and UUID with those in the rows of its system shard.
+async fn foreign_rows(storage: &Storage, cluster: &StoredCluster, scratch: &Path) -> anyhow::Result<Option<Problem>> {
+    let Some(moment) = cluster.latest() else { return Ok(None) };
+    let snapshot = *cluster.snapshots_for(0, moment).first().context("the system shard has no snapshot")?;
+    let row =
+        read_at(storage, cluster, (0, snapshot), moment, scratch, |replica| Ok(tables::cluster(&replica.rows())?));
+    let row = row.await.with_context(|| format!("cannot restore 0/{} in {}", snapshot.path(), scratch.display()))?;
+    let other = row.filter(|row| uuid_of(row) != cluster.uuid || row.cluster_id != cluster.cluster_id);
+    Ok(other.map(|row| Problem::ForeignRows { uuid: uuid_of(&row), cluster_id: row.cluster_id }))
 }
 
 async fn damaged_objects(storage: &Storage, folder: &str, objects: &ShardObjects) -> anyhow::Result<BTreeSet<String>> {
@@ -138,7 +150,8 @@ pub async fn rehearse(storage: &Storage, cluster: &StoredCluster, scratch: &Path
     for shard in cluster.shards_at(moment) {
         let mut results = Vec::new();
         for snapshot in cluster.snapshots_for(shard, moment).into_iter().take(2) {
-            let restored = digest_at(storage, cluster, (shard, snapshot), moment, scratch).await;
+            let digest = |replica: &Rebuild| Ok((replica.last(), replica.rows().digest()?.to_vec()));
+            let restored = read_at(storage, cluster, (shard, snapshot), moment, scratch, digest).await;
             results.push(restored.with_context(|| format!("cannot restore {shard}/{}", snapshot.path()))?);
         }
         let mut results = results.into_iter();
@@ -154,37 +167,55 @@ pub async fn rehearse(storage: &Storage, cluster: &StoredCluster, scratch: &Path
     Ok(rehearsals)
 }
 
-async fn digest_at(
+/// Restores a shard to `moment` in a folder below `scratch`, and lets `read` look at it.
+async fn read_at<T>(
     storage: &Storage,
     cluster: &StoredCluster,
     (shard, snapshot): (usize, SnapshotName),
     moment: i64,
     scratch: &Path,
-) -> anyhow::Result<(u64, Vec<u8>)> {
+    read: impl FnOnce(&Rebuild) -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
     in_scratch(scratch, shard, async |replica| {
         if let Some((shard, path)) = rebuild(storage, cluster, (shard, snapshot), moment, replica).await? {
             bail!("{}", Problem::Damaged { shard, path });
         }
-        Ok((replica.last(), blocking::in_place(|| replica.rows().digest())?.to_vec()))
+        blocking::in_place(|| read(replica))
     })
     .await
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::LazyLock;
+
     use statemachine::time::{MILLISECOND, MINUTE};
 
     use super::*;
 
+    /// Minutes from now, in whole milliseconds.
+    fn at(minutes: i64) -> i64 {
+        static NOW: LazyLock<i64> = LazyLock::new(|| clock::now() / MILLISECOND * MILLISECOND);
+        *NOW + minutes * MINUTE
+    }
+
+    fn copied_until(latest: i64) -> Verified {
+        let shards = vec![ShardObjects::example(&[(5, at(-600))], &[(6, 50, at(latest))]); 2];
+        let cluster = StoredCluster {
+            uuid: "a".into(),
+            first_shards: 1,
+            shards,
+            progress_has_checksum: true,
+            ..StoredCluster::default()
+        };
+        Verified { cluster, objects: 0, problems: Vec::new(), successor: None }
+    }
+
     #[test]
     fn a_required_period_needs_a_latest_moment_near_the_clock() {
-        let now = clock::now() / MILLISECOND * MILLISECOND;
-        let at = |minutes: i64| now + minutes * MINUTE;
         let problems_at = |listed: i64, latest: i64, keep: u64| {
-            let shards = vec![ShardObjects::example(&[(5, at(-600))], &[(6, 50, at(latest))]); 2];
-            let cluster = StoredCluster { first_shards: 1, shards, ..StoredCluster::default() };
-            let mut verified = Verified { cluster, objects: 0, problems: Vec::new(), written: Some(at(listed)) };
-            verified.require_last(Duration::from_mins(keep), at(listed));
+            let mut verified = copied_until(latest);
+            verified.require_last(Duration::from_mins(keep), at(listed), None);
             verified.problems
         };
         let problems = |latest, keep| problems_at(0, latest, keep);
@@ -192,6 +223,25 @@ mod tests {
         assert_eq!([problems(-50, 300), problems(1, 300)], [[], []]);
         assert_eq!(problems(-70, 300), [Problem::Stopped { latest: at(-70) }]);
         assert_eq!(problems(-40, 30), [Problem::Stopped { latest: at(-40) }]);
-        assert_eq!(problems(30, 300), [Problem::InTheFuture { latest: at(30) }]);
+        assert!(matches!(problems(30, 300)[..], [Problem::InTheFuture { .. }]));
+    }
+
+    #[test]
+    fn the_time_of_the_cluster_shows_the_age_of_a_backup_that_was_written_by_a_wrong_clock() {
+        let problems = |mut verified: Verified, uuid: &str, time: i64| {
+            let answered = ClusterTime { uuid: uuid.into(), time: at(time) };
+            verified.require_last(Duration::from_hours(5), at(0), Some(&answered));
+            verified.problems
+        };
+        assert_eq!([problems(copied_until(-50), "a", 0), problems(copied_until(170), "a", 180)], [[], []]);
+        assert_eq!(problems(copied_until(0), "a", 180), [Problem::Stopped { latest: at(0) }]);
+        assert_eq!(problems(copied_until(-70), "a", -70), [Problem::Stopped { latest: at(-70) }]);
+        assert_eq!(problems(copied_until(0), "a", -30), [Problem::InTheFuture { latest: at(0), now: at(-30) }]);
+        assert_eq!(problems(copied_until(0), "b", 0), [Problem::OtherClusterAnswers { uuid: "b".into() }]);
+
+        let (mut replaced, mut old) = (copied_until(0), copied_until(0));
+        (replaced.successor, old.cluster.progress_has_checksum) = (Some("b".into()), false);
+        assert_eq!(problems(replaced, "a", 0), [Problem::Replaced { successor: "b".into() }]);
+        assert_eq!(problems(old, "a", 0), [Problem::OldProgress]);
     }
 }

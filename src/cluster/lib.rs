@@ -33,7 +33,7 @@ pub use membership::drain::{Draining, drain};
 pub use membership::recover::Recovery;
 pub use membership::survey::RecoveryPlan;
 pub use membership::{
-    has_its_share, has_planned_voters, lack_of_room, lifecycle, member_state, splits, wait_for_backup,
+    has_its_share, has_planned_voters, lack_of_room, lifecycle, member_state, splits, uuid_of, wait_for_backup,
     wait_for_successor,
 };
 pub use routing::directory::Directory;

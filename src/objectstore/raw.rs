@@ -180,11 +180,6 @@ impl RawStorage {
         Ok((found.common_prefixes.iter().filter_map(name).collect(), objects.collect()))
     }
 
-    /// Returns when an object was last written, by the storage's clock.
-    pub async fn modified(&self, name: &str) -> anyhow::Result<DateTime<Utc>> {
-        Ok(self.call(name, self.store.head(&Path::from(name))).await?.last_modified)
-    }
-
     /// Reads an object into memory. Returns `None` if it does not exist or is larger than `OBJECT_BYTES_MAX`.
     pub async fn read(&self, name: &str) -> anyhow::Result<Option<Bytes>> {
         self.read_at_most(name, OBJECT_BYTES_MAX).await

@@ -196,7 +196,7 @@ impl Claims<'_> {
     /// Returns the moment up to which a cluster has copied all its shards, or 0.
     async fn copied_until(&self, uuid: &str) -> anyhow::Result<i64> {
         let object = self.storage.raw().read(&format!("{uuid}/{PROGRESS}")).await?;
-        Ok(Progress::of_all(&Progress::decode(&object.unwrap_or_default())))
+        Ok(Progress::of_all(&Progress::decode(uuid, &object.unwrap_or_default()).contents))
     }
 
     pub(crate) async fn successor(&self) -> anyhow::Result<Option<String>> {
@@ -312,7 +312,7 @@ impl Claims<'_> {
 #[boxed]
 pub async fn later_members(location: &str, own: &Survey, plan: &RecoveryPlan) -> anyhow::Result<Members> {
     let object = Storage::open_existing(location)?.raw().read(&format!("{}/{PROGRESS}", own.uuid)).await?;
-    Ok(members_after(&object.unwrap_or_default(), plan.kept[&SYSTEM_SHARD].last.index))
+    Ok(members_after(&own.uuid, &object.unwrap_or_default(), plan.kept[&SYSTEM_SHARD].last.index))
 }
 
 /// Keeps the standbys of a cluster that is about to be recovered from being promoted, and its lost nodes from writing.
@@ -390,7 +390,7 @@ mod tests {
         }
         let later = Progress { last: 1, until: everstep_base::clock::now() + 2 * DRILL_OUTLIVED_BY, has_ended: false };
         for (uuid, has_rival) in [("p", false), ("real", true)] {
-            let progress = Progress::encode(&[later], Members::new()).expect("it is JSON");
+            let progress = Progress::encode(uuid, &[later], Members::new()).expect("it is JSON");
             storage.write(&format!("{uuid}/{PROGRESS}"), progress.into()).await.expect("it is writable");
             assert_eq!(claims.rival(None).await.expect("it is readable").is_some(), has_rival);
         }

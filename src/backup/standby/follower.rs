@@ -208,7 +208,7 @@ async fn replay_up_to(server: &Server, readers: &mut BTreeMap<u32, LogReader>, m
 /// Returns how far the primary has copied each shard.
 pub(super) async fn read_progress(storage: &Storage, primary: &Primary) -> anyhow::Result<Vec<Progress>> {
     let path = format!("{}/{PROGRESS}", primary.uuid);
-    let progress = Progress::decode(&storage.raw().read(&path).await?.unwrap_or_default());
+    let progress = Progress::decode(&primary.uuid, &storage.raw().read(&path).await?.unwrap_or_default()).contents;
     ensure!(
         !progress.is_empty(),
         "{storage}/{path} is missing or damaged; the primary writes it from version 0.3.0 on"

@@ -180,8 +180,8 @@ pub(super) async fn listed_progress(
     };
     let (path, lists) = (format!("{uuid}/{CLUSTER}"), try_join_all(recorded.iter().copied().enumerate().map(advance)));
     let (mut listed, description) = tokio::try_join!(lists, storage.raw().read(&path))?;
-    let description = serde_json::from_slice::<Description>(&description.unwrap_or_default());
-    for split in description.map(|it| it.splits).unwrap_or_default() {
+    let description = Description::decode(uuid, &description.unwrap_or_default());
+    for split in description.map(|it| it.contents.splits).unwrap_or_default() {
         let children = listed.len()..listed.len() + split.children.len();
         let is_next = split.children.iter().map(|child| child.shard as usize).eq(children.clone());
         if let Some(parent) = listed.get_mut(split.parent as usize).filter(|it| is_next && it.until >= split.time) {
@@ -205,7 +205,8 @@ async fn segments_from(storage: &Storage, folder: &str, next: u64, back: u64) ->
 
 #[cfg(test)]
 mod tests {
-    use statemachine::state::{SlotRange, Split};
+    use statemachine::split::layout;
+    use statemachine::state::Split;
 
     use super::*;
     use crate::log_segment::SegmentWriter;
@@ -227,10 +228,10 @@ mod tests {
     async fn the_children_of_a_split_count_before_their_progress_is_recorded() -> anyhow::Result<()> {
         let folder = tempfile::tempdir()?;
         let storage = Storage::open(&folder.path().to_string_lossy())?;
-        let children = [2, 3].map(|shard| SlotRange { shard, ..Default::default() }).into();
-        let splits = vec![Split { parent: 1, children, time: 20, last_message: 0 }];
+        let splits =
+            layout::splits_towards(layout::ranges(1, []), 2).map(|split| Split { time: 20, ..split }).collect();
         let description = Description::new("c".into(), 1, splits);
-        storage.write(&format!("p/{CLUSTER}"), serde_json::to_vec(&description)?.into()).await?;
+        storage.write(&format!("p/{CLUSTER}"), crate::checksum::encode("p", &description)?.into()).await?;
         let recorded = [Progress { last: FIRST_INDEX, until: 10, has_ended: false }; 2];
         for (shard, time, expected) in [(0, 50, 10), (2, 40, 10), (1, 20, 20), (3, 30, 30)] {
             let name = LogName { first: FIRST_INDEX + 1, last: FIRST_INDEX + 5, time };

@@ -348,7 +348,7 @@ impl PrimaryBackup {
         }
         self.storage
             .raw()
-            .write(&format!("{uuid}/{PROGRESS}"), Progress::encode(&listed, Default::default())?.into())
+            .write(&format!("{uuid}/{PROGRESS}"), Progress::encode(uuid, &listed, Default::default())?.into())
             .await?;
         Ok(Progress::of_all(&listed))
     }

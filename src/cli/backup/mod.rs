@@ -128,9 +128,16 @@ struct Verify {
     #[arg(long)]
     restore: bool,
     /// Also fail unless every moment from this long ago to the latest one can be restored, such as 30d, and the latest
-    /// is at most an hour old. This finds losses that leave no trace in the storage.
+    /// is at most an hour old. This finds losses that leave no trace in the storage. The cluster at --address is asked for
+    /// its time.
     #[arg(long, value_name = "TIME", value_parser = period)]
     keep: Option<Duration>,
+    /// With --keep: do not ask the cluster. You vouch that its time has never been ahead of this machine's clock; otherwise a
+    /// backup that has stopped may pass.
+    #[arg(long, requires = "keep")]
+    trust_clocks: bool,
+    #[command(flatten)]
+    nodes: Nodes,
     #[command(flatten)]
     scratch: Scratch,
 }
@@ -308,17 +315,24 @@ impl Stored {
     }
 }
 
+const NO_TIME: &str = "--keep needs the cluster's time to tell the backup's age. Give its nodes with --address, or vouch for its \
+    time with --trust-clocks";
+
 impl Verify {
     async fn run(self, storage: &Storage, output: Output) -> anyhow::Result<()> {
         let listed = clock::now();
         let clusters = backup::stored_clusters(storage, self.stored.cluster.as_deref()).await?;
         ensure!(!clusters.is_empty(), "there is no backup in {storage}");
         let scratch = self.scratch.folder()?;
+        let answered = match self.keep.is_some() && !self.trust_clocks {
+            true => Some(self.nodes.source()?.time().await.context(NO_TIME)?),
+            false => None,
+        };
         let (mut text, mut results, mut failed) = (String::new(), Vec::new(), Vec::new());
         for cluster in clusters {
             let mut verified = backup::verify(storage, cluster, &scratch).await?;
             if let Some(keep) = self.keep {
-                verified.require_last(keep, listed);
+                verified.require_last(keep, listed, answered.as_ref());
             }
             let rehearsed = match self.restore && verified.cluster.latest().is_some() {
                 true => Some(backup::rehearse(storage, &verified.cluster, &scratch).await),
@@ -330,12 +344,12 @@ impl Verify {
             text += &report::verified_text(&verified, rehearsed.as_ref());
             results.push(report::verified_json(&verified, rehearsed.as_ref()));
         }
-        text += match self.keep {
-            None => "not checked: whether the backup should have more moments than these; --keep requires a period\n",
-            Some(_) => {
-                "not checked: whether the clocks were right; `everstep cluster status` shows whether a continuous backup goes on\n"
-            }
-        };
+        if self.keep.is_none() {
+            text += "not checked: whether the backup should have more moments than these; --keep requires a period\n";
+        }
+        if self.trust_clocks {
+            text += "not checked: whether the cluster's time agrees with this machine's clock\n";
+        }
         output.print(&text, &results.into())?;
         ensure!(failed.is_empty(), "the backup is damaged, incomplete or out of date: {}", failed.join(", "));
         Ok(())

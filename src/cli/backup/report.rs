@@ -1,6 +1,6 @@
 //! Describes backups, as text and as JSON.
 
-use everstep_backup::{Problem, Rehearsal, StoredCluster, TimeRange, Verified, format_time};
+use everstep_backup::{Problem, Rehearsal, StoredCluster, TimeRange, Verified, describe_successor, format_time};
 use serde_json::{Value, json};
 
 type Rehearsed = anyhow::Result<Vec<Rehearsal>>;
@@ -24,7 +24,7 @@ pub(super) fn warnings(cluster: &StoredCluster) -> Option<String> {
     let problem = cluster.problems().into_iter().next();
     let what = match (cluster.latest(), problem) {
         (Some(_), None) => return None,
-        (Some(_), Some(problem)) => format!("has lost objects: {problem}"),
+        (Some(_), Some(problem)) => format!("is incomplete: {problem}"),
         (None, Some(problem)) => format!("cannot be restored: {problem}"),
         (None, None) => "cannot be restored: no copy is complete".into(),
     };
@@ -77,6 +77,9 @@ pub(super) fn verified_text(verified: &Verified, rehearsed: Option<&Rehearsed>) 
     text += &ranges_text(&cluster.ranges());
     text += &lines("gap", &cluster.gaps());
     text.extend(problems.iter().map(|problem| format!("  LOST: {problem}\n")));
+    if let Some(successor) = &verified.successor {
+        text += &format!("  note: {}\n", describe_successor(successor));
+    }
     match rehearsed {
         None => {}
         Some(Err(error)) => text += &format!("  FAILED: {error:#}\n"),
@@ -93,6 +96,7 @@ pub(super) fn verified_json(verified: &Verified, rehearsed: Option<&Rehearsed>) 
     let mut json = to_json(&verified.cluster);
     json["objects"] = verified.objects.into();
     json["problems"] = problems_json(&verified.problems);
+    json["successor"] = verified.successor.clone().into();
     json["whole"] = (verified.is_intact() && !matches!(rehearsed, Some(Err(_)))).into();
     let shard = |shard: &Rehearsal| json!({ "shard": shard.shard, "index": shard.index, "digest": hex::encode(&shard.digest), "compared": shard.is_compared });
     match rehearsed {

@@ -15,7 +15,8 @@ use futures::StreamExt;
 use futures::stream::BoxStream;
 use proto::everstep::backup::v1::source_server::Source;
 use proto::everstep::backup::v1::{
-    CopyLogRequest, CopySnapshotRequest, LogPart, SnapshotPart, SnapshotStart, copy_snapshot_request, snapshot_part,
+    CopyLogRequest, CopySnapshotRequest, LogPart, ReadTimeRequest, ReadTimeResponse, SnapshotPart, SnapshotStart,
+    copy_snapshot_request, snapshot_part,
 };
 use statemachine::op::{Op, Tick, answer, op};
 use statemachine::tables;
@@ -24,7 +25,7 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status, Streaming};
 
-use crate::{Server, Target};
+use crate::{SYSTEM_SHARD, Server, Target};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const CHUNK_BYTES: usize = 1 << 20;
@@ -117,6 +118,13 @@ impl Source for BackupSource {
         }
         let (source, last) = (group.clone(), LogPart { entries: Vec::new(), time, is_idle });
         Ok(transfer(&group, |parts| async move { send_log(&source, from..end, last, &parts).await }))
+    }
+
+    async fn read_time(&self, _: Request<ReadTimeRequest>) -> Result<Response<ReadTimeResponse>, Status> {
+        let uuid = self.server.directory.uuid().ok_or_else(|| Status::unavailable("it belongs to no cluster yet"))?;
+        self.tick(SYSTEM_SHARD).await?;
+        let time = tables::shard_time(&self.group(SYSTEM_SHARD)?.read_view()).map_err(internal)?;
+        Ok(Response::new(ReadTimeResponse { uuid, time }))
     }
 }
 

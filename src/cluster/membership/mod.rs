@@ -56,6 +56,7 @@ pub(crate) use join::join;
 pub(crate) use log_holders::voters_suffice;
 pub use log_holders::wait_for_backup;
 pub(crate) use only_voter::committed;
+pub use origin::uuid_of;
 pub(crate) use pacing::room_for_all;
 pub use pacing::{lack_of_room, wait_for_successor};
 pub(crate) use request_checks::{Objection, draining, goal_without, removal, survival, transfer};

@@ -17,7 +17,7 @@ use crate::{SYSTEM_SHARD, Server};
 
 /// Returns the cluster's UUID. If the cluster record has none, as in clusters created by version 0.1.0, the UUID is
 /// derived from the token key, which is random and known only to members.
-pub(crate) fn uuid_of(cluster: &state::Cluster) -> String {
+pub fn uuid_of(cluster: &state::Cluster) -> String {
     if !cluster.uuid.is_empty() {
         return cluster.uuid.clone();
     }

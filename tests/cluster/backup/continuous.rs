@@ -70,6 +70,22 @@ async fn fill_during_outage(site: &Site, then: impl AsyncFnOnce()) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_shard_whose_time_is_ahead_is_reported_until_the_others_have_caught_up() {
+    const AHEAD: &str = "is ahead of the other shards";
+    let site = site(|_| {}).await;
+    site.set_time_ahead(1..=1).await;
+    until("the status shows it", || status(&site).error.contains(AHEAD)).await;
+    for command in [&["verify"][..], &["restore", "--config", &site.write_config("restored").1]] {
+        let refused = site.backup(command);
+        assert!(!refused.is_ok && refused.text.contains(AHEAD), "{refused:?}");
+    }
+    site.set_time_ahead(0..=0).await;
+    until_current(&site).await;
+    assert_eq!(stored(&site).await.problems(), []);
+    site.node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_idle_cluster_adds_no_objects_and_stays_restorable() {
     let site = site(|config| config.backup.snapshot_every = Duration::from_secs(1)).await;
     let mut before = Vec::new();

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use everstep::node::Node;
 
-use super::{Site, config, entries, exists, files};
+use super::{Printed, Site, config, entries, exists, files};
 
 /// Returns a test cluster with three backups, and new workflows before each backup.
 async fn copied() -> Site {
@@ -181,36 +181,66 @@ async fn a_loss_without_a_trace_is_found_by_the_period_that_must_be_kept() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backup_that_has_stopped_while_the_clusters_time_was_ahead_is_found_by_either_clock() {
-    let site = Site::start(|_| {}).await;
+async fn the_age_of_a_backup_is_measured_by_the_time_of_its_own_cluster() {
+    let (site, other) = tokio::join!(Site::start(|_| {}), Site::start(|_| {}));
     site.create();
     let began = std::time::Instant::now();
-    let verify = || site.backup(&["verify", "--keep", &format!("{}ms", began.elapsed().as_millis())]);
+    let verify = |asked: &Site, words: &[&str]| {
+        let keep = format!("{}ms", began.elapsed().as_millis());
+        asked.backup_in(&site.storage(), &[&["verify", "--keep", &keep], words].concat())
+    };
+    let assert_fails =
+        |printed: Printed, why: &str| assert!(!printed.is_ok && printed.text.contains(why), "{printed:?}");
     // The period begins as much later as the command takes, and must still begin before the second backup.
     tokio::time::sleep(std::time::Duration::from_secs(5)).await;
     site.create();
-    assert!(verify().is_ok);
+    let whole = verify(&site, &[]);
+    assert!(whole.is_ok && !whole.text.contains("not checked"), "{whole:?}");
 
-    let top = entries(&site.storage()).remove(0);
-    let progress = top.join("progress.json");
-    let file = fs_err::File::options().write(true).open(&progress).expect("it exists");
-    file.file().set_modified(std::time::UNIX_EPOCH + std::time::Duration::from_hours(24)).expect("it is ours");
-    let by_storage = verify();
-    assert!(!by_storage.is_ok && by_storage.text.contains("last written at 1970-01-02"), "{}", by_storage.text);
+    site.set_time_ahead(0..=3).await;
+    let trusted = verify(&site, &["--trust-clocks"]);
+    assert!(trusted.is_ok && trusted.text.contains("not checked: whether the cluster's time"), "{trusted:?}");
+    assert_fails(verify(&site, &[]), "the backup has stopped");
+    assert_fails(verify(&other, &[]), "this is not the backup of the cluster at --address");
+    let address = other.node.server().node_status().peer_address;
+    other.node.shutdown().await;
+    assert_fails(verify(&site, &["--address", &address]), "--keep needs the cluster's time");
 
-    let mut json: serde_json::Value = serde_json::from_slice(&fs_err::read(&progress).expect("read")).expect("JSON");
-    let hash = blake3::hash(format!("{} 1", top.file_name().expect("a UUID").display()).as_bytes()).to_string();
-    for (written, expected) in [
-        (serde_json::json!([1, hash]), "last written at 1970-01-01"),
-        (serde_json::json!([i64::MAX, hash]), "does not show when it was written"),
-        (serde_json::Value::Null, "does not show when it was written"),
-    ] {
-        *json.get_mut("written").expect("the writer's clock") = written;
-        fs_err::write(&progress, json.to_string()).expect("written");
-        let by_writer = verify();
-        assert!(!by_writer.is_ok && by_writer.text.contains(expected), "{}", by_writer.text);
-    }
+    site.create();
+    assert_fails(verify(&site, &["--trust-clocks"]), "is later than now");
+    let whole = verify(&site, &[]);
+    assert!(whole.is_ok, "{whole:?}");
     site.node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_files_of_another_cluster_are_found_even_without_a_checksum() {
+    let (site, other) = tokio::join!(Site::start(|_| {}), Site::start(|config| config.cluster_id = "other".into()));
+    [&site, &other].into_iter().for_each(Site::create);
+    let of_other = entries(&other.storage()).remove(0);
+    for name in ["cluster.json", "progress.json"] {
+        let (storage, top) = duplicate(&site, name);
+        fs_err::copy(of_other.join(name), top.join(name)).expect("copied");
+        let refused = site.backup_in(&storage, &["verify"]);
+        assert!(
+            !refused.is_ok && refused.text.contains(&format!("{name} is missing, damaged or another")),
+            "{refused:?}"
+        );
+    }
+
+    let description = entries(&site.storage())[0].join("cluster.json");
+    let write_as_0_3_0 = |name: &str| {
+        let json = serde_json::json!({ "format": 1, "cluster_id": name, "data_shards": 3, "records_gaps": true });
+        fs_err::write(&description, json.to_string()).expect("written");
+    };
+    write_as_0_3_0(&site.node.server().status().await.cluster_id);
+    assert!(site.backup(&["verify"]).is_ok);
+    write_as_0_3_0("other");
+    let refused = site.backup(&["verify", "--cluster", "other"]);
+    assert!(!refused.is_ok && refused.text.contains("the data is that of"), "{refused:?}");
+    site.create();
+    assert!(site.backup(&["verify"]).is_ok && fs_err::read_to_string(&description).expect("read").contains("checksum"));
+    tokio::join!(site.node.shutdown(), other.node.shutdown());
 }
 
 #[tokio::test(flavor = "multi_thread")]

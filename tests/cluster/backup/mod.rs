@@ -8,6 +8,7 @@ mod moments;
 mod standby;
 mod unchecked;
 
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
@@ -15,6 +16,9 @@ use std::sync::Arc;
 use everstep::cluster::Target;
 use everstep::config::{Config, NamespaceSeed};
 use everstep::node::Node;
+use statemachine::op::op::Kind;
+use statemachine::op::{Op, Proposal, Tick, TimeAndSeed};
+use statemachine::time::MINUTE;
 use statemachine::{state, tables};
 
 use crate::in_process::{soon, start};
@@ -81,6 +85,18 @@ impl Site {
     fn create(&self) {
         let created = self.backup(&["create"]);
         assert!(created.is_ok, "{created:?}");
+    }
+
+    /// Puts the time of some shards three hours ahead, as a leader with a wrong clock would.
+    async fn set_time_ahead(&self, shards: RangeInclusive<u32>) {
+        for shard in shards {
+            let time_and_seed =
+                Some(TimeAndSeed { now: everstep::cluster::now() + 180 * MINUTE, seed: vec![1; 16].into() });
+            let op = Some(Op { kind: Some(Kind::Tick(Tick { max: 1 })) });
+            let proposal = prost::Message::encode_to_vec(&Proposal { time_and_seed, op, ..Proposal::default() });
+            let group = self.node.server().groups.group(shard).expect("the node has every shard");
+            group.propose(proposal.into()).await.expect("it is committed");
+        }
     }
 
     /// Writes a configuration file for a new node with an empty data directory. Returns the configuration and the

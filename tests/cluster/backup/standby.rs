@@ -94,6 +94,9 @@ async fn a_planned_switch_and_the_switch_back_lose_nothing() {
     expect(&first, "cluster unseal", false, "was promoted");
     let (copy, uuid) = (site(directory.path(), "copy"), first.router().directory.uuid());
     let storage = Storage::open_existing(copy.backup.storage.as_deref().expect("it is set")).expect("it exists");
+    let verify = format!("backup verify --storage {storage} --cluster {}", uuid.as_deref().expect("it has one"));
+    expect(&first, &verify, true, "note: a standby");
+    expect(&first, &format!("{verify} --keep 1s"), false, "lacks all changes since a standby");
     let options = |frozen| RestoreOptions { cluster: uuid.as_deref(), frozen, ..Default::default() };
     let second_writer = restore(&storage, options(false), &copy).await;
     assert!(second_writer.is_err_and(|error| error.to_string().contains("took this cluster's place")));

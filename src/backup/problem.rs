@@ -1,0 +1,96 @@
+//! What can be wrong with a backup, and how it is told to the operator.
+
+use std::fmt;
+
+use super::describe_successor;
+use super::objects::{CLUSTER, Missing, PROGRESS, SnapshotName, in_cluster};
+use super::ranges::{TimeRange, format_time};
+
+/// A missing or damaged part of a backup, or a reason to doubt that it is up to date.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Problem {
+    NoDescription,
+    OldDescription,
+    ForeignRows { uuid: String, cluster_id: String },
+    NoProgress,
+    NoSnapshot { shard: usize },
+    NoSnapshotAfterGap,
+    LostManifest { shard: usize, snapshot: SnapshotName },
+    LostFile { shard: usize, snapshot: SnapshotName, path: String },
+    LostEntries { shard: usize, entries: Missing },
+    Damaged { shard: usize, path: String },
+    ShardAhead { shard: usize, until: i64 },
+    MissingMoments(TimeRange),
+    Stopped { latest: i64 },
+    InTheFuture { latest: i64, now: i64 },
+    OldProgress,
+    OtherClusterAnswers { uuid: String },
+    Replaced { successor: String },
+}
+
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NoDescription => write!(f, "{CLUSTER} is missing, damaged or another cluster's"),
+            Self::OldDescription => write!(f, "{CLUSTER} is from before a split, and hides all later changes"),
+            Self::ForeignRows { uuid, cluster_id } => {
+                write!(f, "the data is that of {uuid} (`{cluster_id}`), so {CLUSTER} or the folder's name is wrong")
+            }
+            Self::NoProgress => {
+                write!(f, "{PROGRESS} is missing, damaged or another cluster's, so later changes may be lost unnoticed")
+            }
+            Self::NoSnapshot { shard } => write!(f, "shard {shard} has no snapshot"),
+            Self::NoSnapshotAfterGap => {
+                write!(
+                    f,
+                    "a snapshot after the last gap is missing or has yet to be copied, so later changes cannot be restored"
+                )
+            }
+            Self::LostManifest { shard, snapshot } => {
+                let record = in_cluster(*shard, &snapshot.expected_path());
+                write!(f, "{shard}/{} is damaged or missing; {record} names it", snapshot.path())
+            }
+            Self::LostFile { shard, snapshot, path } => {
+                write!(f, "{shard}/{path} is missing or damaged; {shard}/{} needs it", snapshot.path())
+            }
+            Self::LostEntries { shard, entries: Missing { first, last } } => {
+                write!(f, "the log of shard {shard} has lost the entries {first} to {last}")
+            }
+            Self::Damaged { shard, path } => write!(f, "{shard}/{path} is damaged"),
+            Self::ShardAhead { shard, until } => write!(
+                f,
+                "the time of shard {shard}, {}, is ahead of the other shards, as after a wrong clock, so its latest changes \
+                 cannot be restored until they have caught up",
+                format_time(*until)
+            ),
+            Self::MissingMoments(TimeRange { from, until }) => {
+                write!(f, "the moments from {} to {} cannot be restored", format_time(*from), format_time(*until))
+            }
+            Self::Stopped { latest } => {
+                write!(
+                    f,
+                    "the moments after {} cannot be restored: the backup has stopped, or was set back",
+                    format_time(*latest)
+                )
+            }
+            Self::InTheFuture { latest, now } => write!(
+                f,
+                "the latest moment, {}, is later than now, {}, so the backup may have stopped unnoticed: a clock has been \
+                 wrong, or the cluster has gone back to earlier data",
+                format_time(*latest),
+                format_time(*now)
+            ),
+            Self::OldProgress => write!(
+                f,
+                "a version before 0.4.0 has written {PROGRESS}, so nothing shows that the time in it is this cluster's"
+            ),
+            Self::OtherClusterAnswers { uuid } => write!(
+                f,
+                "this is not the backup of the cluster at --address, which is {uuid}; --cluster chooses a backup"
+            ),
+            Self::Replaced { successor } => {
+                write!(f, "this backup lacks all changes since {}", describe_successor(successor))
+            }
+        }
+    }
+}
