@@ -19,7 +19,7 @@ use super::objects::{
     CLUSTER, Description, ENCRYPTED_FORMAT, Missing, PROGRESS, Progress, ShardObjects, SnapshotName, file_path,
     in_cluster,
 };
-use super::ranges::{TimeRange, ago, format_time, missing};
+use super::ranges::{TimeRange, ago, missing};
 use super::{Problem, Storage};
 
 /// Maximum number of snapshot manifests that are read concurrently.
