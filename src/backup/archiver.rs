@@ -42,12 +42,13 @@ const LISTING_PAUSE_FACTOR: u32 = 20;
 const UNCHECKED_BASE: &str =
     "a version before 0.4.0 has made its newest snapshots, without checking them; new ones are being copied";
 
-/// The archiver's loops, which fail independently.
+/// The archiver's loops and checks, which fail independently.
 #[derive(Debug, Clone, Copy)]
 enum Part {
     Logs,
     Snapshots,
     Listings,
+    ShardTimes,
 }
 
 struct Failure {
@@ -63,7 +64,7 @@ struct Archiver {
     source: Source,
     server: Arc<Server>,
     /// The latest failure of each `Part` that fails.
-    failures: Mutex<[Option<Failure>; 3]>,
+    failures: Mutex<[Option<Failure>; 4]>,
     needs_snapshots: Notify,
     /// When the next storage listing is due. Locked while snapshots are copied, because a concurrent listing would miss
     /// their newest files.
@@ -125,8 +126,7 @@ impl Archiver {
             sleep(self.settings.log_every).await;
             if let Some(mut next) = self.next_listing.try_lock().ok().filter(|next| **next <= Instant::now()) {
                 let listed = self.list_again(copies).await.map(|due| *next = due);
-                let ahead = copies.known().stored.shard_ahead();
-                self.report(Some(copies), Part::Listings, ahead.map_or(listed, |problem| Err(anyhow!("{problem}"))));
+                self.report(Some(copies), Part::Listings, listed);
             }
         }
     }
@@ -135,7 +135,8 @@ impl Archiver {
         loop {
             let (seal_number, members) = (self.server.directory.access().seal_number, self.server.directory.members());
             let (begun, copied) = (Instant::now(), self.copy_logs(copies).await);
-            let has_failed = copied.is_err();
+            let (has_failed, ahead) = (copied.is_err(), copies.known().stored.shard_ahead());
+            self.note_outcome(Part::ShardTimes, ahead.map_or(Ok(()), |problem| Err(anyhow!("{problem}"))));
             self.report(Some(copies), Part::Logs, copied);
             if has_failed {
                 sleep(self.settings.log_every.min(RETRY_DELAY)).await;

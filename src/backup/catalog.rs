@@ -9,10 +9,12 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use everstep_base::boxed;
+use everstep_cluster::uuid_of;
 use everstep_objectstore::{Damaged, KeyError};
 use futures::{StreamExt, TryStreamExt, stream};
 use statemachine::state::Split;
 use statemachine::time::MINUTE;
+use statemachine::{Kv, tables};
 
 use super::checksum::Decoded;
 use super::objects::{
@@ -40,24 +42,28 @@ pub struct StoredCluster {
     /// The number of data shards before any split.
     pub(super) first_shards: u32,
     pub(super) splits: Vec<Split>,
-    /// `progress.json` has shards that `cluster.json` does not know.
+    /// `progress.json` or the storage has shards that `cluster.json` does not know.
     pub(super) lacks_splits: bool,
     pub(super) description_has_checksum: bool,
-    pub(super) progress_has_checksum: bool,
+    pub progress_has_checksum: bool,
 }
 
 impl StoredCluster {
     /// Lists the objects of a cluster, and reads its manifests.
     pub(super) async fn read(storage: &Storage, uuid: &str) -> anyhow::Result<Self> {
         let progress = read_progress(storage, uuid).await?;
+        // This must come before `cluster.json`, which records a split before its children get folders.
+        let last_shard = storage.folders_in(uuid).await?.iter().filter_map(|name| name.parse::<u32>().ok()).max();
         let text = storage.read_plain(&format!("{uuid}/{CLUSTER}")).await?.unwrap_or_default();
         if let Some(Decoded { contents: description, has_checksum }) = Description::decode(uuid, &text) {
             check_format(storage, uuid, &description)?;
             // The file may be outdated or lack a checksum, and a shard count that is too low would make a restore skip shards.
             // So trust the count only if no further shard has snapshots.
-            if storage.list(&format!("{uuid}/{}/snapshots", description.data_shards + 1)).await?.is_empty() {
+            let (has_more, next) = (last_shard > Some(description.data_shards), description.data_shards + 1);
+            if !has_more || storage.list(&format!("{uuid}/{next}/snapshots")).await?.is_empty() {
                 let listed = Self::list(storage, uuid, description, progress).await?;
-                return Ok(Self { description_has_checksum: has_checksum, ..listed });
+                let lacks_splits = listed.lacks_splits || has_more;
+                return Ok(Self { description_has_checksum: has_checksum, lacks_splits, ..listed });
             }
         }
         Ok(Self { uuid: uuid.into(), ..Self::default() })
@@ -183,6 +189,29 @@ impl StoredCluster {
         let times = BTreeSet::from_iter((0..self.shards.len()).filter_map(of_shard));
         let (&(slowest, _), &(until, shard)) = (times.first()?, times.last()?);
         (until.saturating_sub(slowest) > LEAD_MAX).then_some(Problem::ShardAhead { shard, until })
+    }
+
+    /// Returns the time of the latest log segment that `progress.json` does not know.
+    pub(super) fn unrecorded_until(&self) -> Option<i64> {
+        let of_shard = |objects: &ShardObjects| {
+            let recorded = objects.progress?.last;
+            objects.log.keys().filter(|segment| segment.last > recorded).map(|segment| segment.time).max()
+        };
+        self.shards.iter().filter_map(of_shard).max()
+    }
+
+    /// Compares the name and the UUID with those in the restored `rows` of the system shard.
+    pub(super) fn foreign_rows(&self, rows: &dyn Kv) -> anyhow::Result<Option<Problem>> {
+        let other = tables::cluster(rows)?.filter(|row| uuid_of(row) != self.uuid || row.cluster_id != self.cluster_id);
+        Ok(other.map(|row| Problem::ForeignRows { uuid: uuid_of(&row), cluster_id: row.cluster_id }))
+    }
+
+    /// Returns the UUID with the name, if that is known.
+    pub fn name(&self) -> String {
+        match self.cluster_id.as_str() {
+            "" => self.uuid.clone(),
+            name => format!("{} (`{name}`)", self.uuid),
+        }
     }
 
     /// Returns whether these entries are missing because the cluster purged them before Everstep 0.2.0 could copy them.

@@ -6,6 +6,8 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 const FIELD: &str = "checksum";
+/// Some editors add it.
+const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 /// The contents of a file.
 #[derive(Default)]
@@ -23,7 +25,7 @@ pub(super) fn encode(uuid: &str, contents: &impl Serialize) -> serde_json::Resul
 
 /// Returns `None` if the file is damaged, or is not that of the cluster `uuid`.
 pub(super) fn decode<T: Serialize + DeserializeOwned>(uuid: &str, object: &[u8]) -> Option<Decoded<T>> {
-    let mut fields: Value = serde_json::from_slice(object).ok()?;
+    let mut fields: Value = serde_json::from_slice(object.strip_prefix(BYTE_ORDER_MARK).unwrap_or(object)).ok()?;
     let stored = fields.as_object_mut()?.remove(FIELD);
     let contents = T::deserialize(&fields).ok()?;
     let is_whole = match &stored {
@@ -67,7 +69,7 @@ mod tests {
     fn only_a_file_with_a_checksum_may_have_unknown_keys() {
         let old = r#"{"format":1,"cluster_id":"orders","data_shards":3,"records_gaps":true}"#;
         let description = Description::new("orders".into(), 3, Vec::new());
-        assert_eq!(read("a", old.as_bytes()), Some((description.clone(), false)));
+        assert_eq!(read("a", format!("\u{feff}{old}\r\n").as_bytes()), Some((description.clone(), false)));
         assert_eq!(read("a", old.replace("_gaps", "_gapr").as_bytes()), None);
 
         let mut later: Value = serde_json::from_str(old).expect("JSON");

@@ -18,7 +18,9 @@ use tokio::time::Instant;
 
 use super::checks::FileChecks;
 use super::log_copy::LogCopy;
-use super::objects::{CLUSTER, Description, ENCRYPTED_FORMAT, Missing, PROGRESS, Progress, ShardObjects, in_cluster};
+use super::objects::{
+    CLUSTER, Description, ENCRYPTED_FORMAT, Missing, PROGRESS, Progress, SPARE, ShardObjects, in_cluster,
+};
 use super::source::SourceCluster;
 use super::{Source, Storage, StoredCluster, checksum};
 
@@ -334,8 +336,11 @@ impl Copies {
         if !self.storage.keys().is_empty() {
             description.format = ENCRYPTED_FORMAT;
         }
-        let text = checksum::encode(&self.source.uuid, &description)?;
-        self.storage.write_plain(&format!("{}/{CLUSTER}", self.source.uuid), text.into()).await
+        let text = Bytes::from(checksum::encode(&self.source.uuid, &description)?);
+        if description.format > 1 {
+            self.storage.write_plain(&format!("{}/{SPARE}", self.source.uuid), text.clone()).await?;
+        }
+        self.storage.write_plain(&format!("{}/{CLUSTER}", self.source.uuid), text).await
     }
 
     pub(super) fn folder(&self, shard: usize) -> String {

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! <UUID of the cluster>/cluster.json                       its name, the number of its data shards, and their splits
+//! <UUID of the cluster>/cluster.spare.json                 a copy of it for the operator, if there are splits or keys
 //! <UUID of the cluster>/progress.json                      how far the latest copy has come in each shard, and the members
 //! <UUID of the cluster>/claims/<seal number>               the promoted standby, a recovery, or that the seal was undone
 //! <UUID of the cluster>/seals/<seal number>                the cluster used this storage when it was sealed
@@ -25,6 +26,8 @@ use statemachine::state::Split;
 use super::checksum::{self, Decoded};
 
 pub(super) const CLUSTER: &str = "cluster.json";
+/// Version 0.2.0 overwrites `cluster.json` without reading it, and nobody could write the splits by hand.
+pub(super) const SPARE: &str = "cluster.spare.json";
 pub(super) const PROGRESS: &str = "progress.json";
 /// Version of the backup format. A binary refuses the versions that it does not know. A plain backup has version 1
 /// until its cluster splits a shard.
@@ -74,11 +77,12 @@ impl Description {
         checksum::decode::<Self>(uuid, object).filter(|file| file.contents.is_consistent())
     }
 
-    /// Returns whether the numbers fit the splits. A file that was corrected by hand has no checksum.
+    /// Returns whether the fields fit each other. A file that was written by hand has no checksum.
     fn is_consistent(&self) -> bool {
         let (first, splits) = (self.first_shards(), &self.splits);
         let children = splits.iter().map(|split| split.children.len()).sum::<usize>();
         self.data_shards <= SHARDS_MAX
+            && (self.records_gaps || self.format < FORMAT)
             && self.data_shards == Self::new(String::new(), first, splits.clone()).data_shards
             && layout::ranges(first, splits).len() + splits.len() == first as usize + children
     }
@@ -351,7 +355,9 @@ mod tests {
         let text = serde_json::to_string(&Description::new("a".into(), 2, splits)).expect("JSON");
         let read = |text: &str| serde_json::from_str::<Description>(text).expect("a description");
         assert!(read(&text).is_consistent() && (read(&text).first_shards(), read(&text).data_shards) == (2, 6));
-        for (old, new) in [("s\":2", "s\":1"), ("s\":2", "s\":3"), ("s\":6", "s\":5"), ("first_", "wrong_")] {
+        for (old, new) in
+            [("s\":2", "s\":1"), ("s\":2", "s\":3"), ("s\":6", "s\":5"), ("first_", "wrong_"), ("true", "false")]
+        {
             assert!(!read(&text.replace(old, new)).is_consistent(), "{new}");
         }
     }

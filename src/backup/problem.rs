@@ -21,7 +21,7 @@ pub enum Problem {
     Damaged { shard: usize, path: String },
     ShardAhead { shard: usize, until: i64 },
     MissingMoments(TimeRange),
-    Stopped { latest: i64 },
+    Stopped { latest: i64, now: i64 },
     InTheFuture { latest: i64, now: i64 },
     OldProgress,
     OtherClusterAnswers { uuid: String },
@@ -66,13 +66,13 @@ impl fmt::Display for Problem {
             Self::MissingMoments(TimeRange { from, until }) => {
                 write!(f, "the moments from {} to {} cannot be restored", format_time(*from), format_time(*until))
             }
-            Self::Stopped { latest } => {
-                write!(
-                    f,
-                    "the moments after {} cannot be restored: the backup has stopped, or was set back",
-                    format_time(*latest)
-                )
-            }
+            Self::Stopped { latest, now } => write!(
+                f,
+                "the latest moment, {}, is more than an hour or --keep before now, {}: the backup has stopped or was set back, \
+                 or this machine's clock is ahead of the cluster's",
+                format_time(*latest),
+                format_time(*now)
+            ),
             Self::InTheFuture { latest, now } => write!(
                 f,
                 "the latest moment, {}, is later than now, {}, so the backup may have stopped unnoticed: a clock has been \

@@ -50,6 +50,8 @@ pub struct RestoreOptions<'o> {
 pub struct Restored {
     /// The moment to which the cluster was restored, in nanoseconds since the epoch.
     pub moment: i64,
+    /// Without a chosen moment: how far some shards were copied after `progress.json` was written.
+    pub unrecorded_until: Option<i64>,
     /// Name of the original cluster.
     pub cluster_id: String,
     pub uuid: String,
@@ -107,6 +109,11 @@ pub async fn restore(storage: &Storage, options: RestoreOptions<'_>, config: &Co
         let mut replica =
             restore_shard(storage, &mut cluster, (shard, moment), options.standby, &node, &mut damaged).await?;
         if shard == 0 {
+            if !cluster.description_has_checksum
+                && let Some(problem) = cluster.foreign_rows(&replica.rows())?
+            {
+                bail!("{problem}");
+            }
             if accepts_writes {
                 later_exports = later_exports::seal(storage, &cluster, moment, &mut replica).await?;
             }
@@ -133,6 +140,7 @@ pub async fn restore(storage: &Storage, options: RestoreOptions<'_>, config: &Co
     })?;
     Ok(Restored {
         moment,
+        unrecorded_until: cluster.unrecorded_until().filter(|until| options.moment.is_none() && *until > moment),
         cluster_id: cluster.cluster_id,
         uuid: cluster.uuid,
         damaged,
@@ -282,7 +290,7 @@ fn unseal(replica: &Rebuild) -> anyhow::Result<Option<Kind>> {
 
 /// Explains why a moment cannot be restored, and which ones can.
 fn cannot_restore(cluster: &StoredCluster, to: &str, damaged: &[Problem]) -> anyhow::Error {
-    let mut text = format!("the backup of `{}` ({}) cannot be restored{to}", cluster.cluster_id, cluster.uuid);
+    let mut text = format!("the backup of {} cannot be restored{to}", cluster.name());
     for problem in damaged.iter().chain(&cluster.problems()) {
         text += &format!("\n  {problem}");
     }

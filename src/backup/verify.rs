@@ -6,9 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use everstep_base::{blocking, boxed, clock};
-use everstep_cluster::uuid_of;
 use everstep_raft::Rebuild;
-use statemachine::tables;
 
 use super::catalog::{AGE_MAX, LEAD_MAX};
 use super::checks::{FileChecks, read_segment};
@@ -43,7 +41,9 @@ impl Verified {
     /// was ahead leaves a backup that looks younger than it is, which only the time that it has `answered` after the listing reveals.
     pub fn require_last(&mut self, keep: Duration, listed: i64, answered: Option<&ClusterTime>) {
         let Some(latest) = self.cluster.latest() else { return };
-        let gaps = missing(&self.cluster.ranges(), ago(keep), None);
+        // Moments are in the cluster's time, so a clock that is ahead of it must not shorten the period.
+        let lead = answered.map_or(0, |it| listed.saturating_sub(it.time).max(0));
+        let gaps = missing(&self.cluster.ranges(), ago(keep).saturating_sub(lead), None);
         self.problems.extend(gaps.into_iter().map(Problem::MissingMoments));
         self.problems.extend(self.successor.clone().map(|successor| Problem::Replaced { successor }));
         let (now, age_at) = answered.map_or((clock::now(), listed), |it| (it.time, it.time.max(listed)));
@@ -51,7 +51,7 @@ impl Verified {
             Some(ClusterTime { uuid, .. }) if *uuid != self.cluster.uuid => {
                 Some(Problem::OtherClusterAnswers { uuid: uuid.clone() })
             }
-            _ if latest < age_at - clock::nanos(keep.min(AGE_MAX)) => Some(Problem::Stopped { latest }),
+            _ if latest < age_at - clock::nanos(keep.min(AGE_MAX)) => Some(Problem::Stopped { latest, now: age_at }),
             _ if latest > now.saturating_add(LEAD_MAX) => Some(Problem::InTheFuture { latest, now }),
             _ => (!self.cluster.progress_has_checksum).then_some(Problem::OldProgress),
         });
@@ -89,15 +89,12 @@ pub async fn verify(storage: &Storage, mut cluster: StoredCluster, scratch: &Pat
     Ok(Verified { objects: cluster.shards.iter().map(ShardObjects::count).sum(), cluster, problems, successor })
 }
 
-/// Compares a cluster's name and UUID with those in the rows of its system shard.
 async fn foreign_rows(storage: &Storage, cluster: &StoredCluster, scratch: &Path) -> anyhow::Result<Option<Problem>> {
     let Some(moment) = cluster.latest() else { return Ok(None) };
     let snapshot = *cluster.snapshots_for(0, moment).first().context("the system shard has no snapshot")?;
-    let row =
-        read_at(storage, cluster, (0, snapshot), moment, scratch, |replica| Ok(tables::cluster(&replica.rows())?));
-    let row = row.await.with_context(|| format!("cannot restore 0/{} in {}", snapshot.path(), scratch.display()))?;
-    let other = row.filter(|row| uuid_of(row) != cluster.uuid || row.cluster_id != cluster.cluster_id);
-    Ok(other.map(|row| Problem::ForeignRows { uuid: uuid_of(&row), cluster_id: row.cluster_id }))
+    let found =
+        read_at(storage, cluster, (0, snapshot), moment, scratch, |replica| cluster.foreign_rows(&replica.rows()));
+    found.await.with_context(|| format!("cannot restore 0/{} in {}", snapshot.path(), scratch.display()))
 }
 
 async fn damaged_objects(storage: &Storage, folder: &str, objects: &ShardObjects) -> anyhow::Result<BTreeSet<String>> {
@@ -221,8 +218,8 @@ mod tests {
         let problems = |latest, keep| problems_at(0, latest, keep);
         assert_eq!(problems_at(-120, -130, 300), [], "the verification has taken two hours");
         assert_eq!([problems(-50, 300), problems(1, 300)], [[], []]);
-        assert_eq!(problems(-70, 300), [Problem::Stopped { latest: at(-70) }]);
-        assert_eq!(problems(-40, 30), [Problem::Stopped { latest: at(-40) }]);
+        assert_eq!(problems(-70, 300), [Problem::Stopped { latest: at(-70), now: at(0) }]);
+        assert_eq!(problems(-40, 30), [Problem::Stopped { latest: at(-40), now: at(0) }]);
         assert!(matches!(problems(30, 300)[..], [Problem::InTheFuture { .. }]));
     }
 
@@ -234,10 +231,14 @@ mod tests {
             verified.problems
         };
         assert_eq!([problems(copied_until(-50), "a", 0), problems(copied_until(170), "a", 180)], [[], []]);
-        assert_eq!(problems(copied_until(0), "a", 180), [Problem::Stopped { latest: at(0) }]);
-        assert_eq!(problems(copied_until(-70), "a", -70), [Problem::Stopped { latest: at(-70) }]);
+        assert_eq!(problems(copied_until(0), "a", 180), [Problem::Stopped { latest: at(0), now: at(180) }]);
+        assert_eq!(problems(copied_until(-70), "a", -70), [Problem::Stopped { latest: at(-70), now: at(0) }]);
         assert_eq!(problems(copied_until(0), "a", -30), [Problem::InTheFuture { latest: at(0), now: at(-30) }]);
         assert_eq!(problems(copied_until(0), "b", 0), [Problem::OtherClusterAnswers { uuid: "b".into() }]);
+
+        let mut too_short = copied_until(-50);
+        too_short.require_last(Duration::from_mins(580), at(0), Some(&ClusterTime { uuid: "a".into(), time: at(-50) }));
+        assert!(matches!(too_short.problems[..], [Problem::MissingMoments(_)]), "this machine's clock is ahead");
 
         let (mut replaced, mut old) = (copied_until(0), copied_until(0));
         (replaced.successor, old.cluster.progress_has_checksum) = (Some("b".into()), false);

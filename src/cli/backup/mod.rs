@@ -128,7 +128,7 @@ struct Verify {
     #[arg(long)]
     restore: bool,
     /// Also fail unless every moment from this long ago to the latest one can be restored, such as 30d, and the latest
-    /// is at most an hour old. This finds losses that leave no trace in the storage. The cluster at --address is asked for
+    /// is at most an hour old, and within that period. This finds losses that leave no trace in the storage. The cluster at --address is asked for
     /// its time.
     #[arg(long, value_name = "TIME", value_parser = period)]
     keep: Option<Duration>,
@@ -389,6 +389,13 @@ impl Restore {
         }
         if self.spread {
             text += SPREAD;
+        }
+        if let Some(until) = restored.unrecorded_until {
+            eprintln!(
+                "warning: some shards have later changes, up to {}, which cannot be restored without the others: a copy was \
+                 interrupted or is under way, or progress.json is outdated",
+                format_time(until)
+            );
         }
         if let Err(error) = &restored.recorded {
             eprintln!(

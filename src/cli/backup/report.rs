@@ -28,14 +28,7 @@ pub(super) fn warnings(cluster: &StoredCluster) -> Option<String> {
         (None, Some(problem)) => format!("cannot be restored: {problem}"),
         (None, None) => "cannot be restored: no copy is complete".into(),
     };
-    Some(format!("{} {what}; see `everstep backup verify`", name(cluster)))
-}
-
-fn name(cluster: &StoredCluster) -> String {
-    match cluster.cluster_id.as_str() {
-        "" => cluster.uuid.clone(),
-        name => format!("{} (`{name}`)", cluster.uuid),
-    }
+    Some(format!("{} {what}; see `everstep backup verify`", cluster.name()))
 }
 
 pub(super) fn to_json(cluster: &StoredCluster) -> Value {
@@ -73,10 +66,14 @@ fn lines(what: &str, ranges: &[TimeRange]) -> String {
 
 pub(super) fn verified_text(verified: &Verified, rehearsed: Option<&Rehearsed>) -> String {
     let Verified { cluster, objects, problems, .. } = verified;
-    let mut text = format!("{}: {objects} objects with {} MB were read\n", name(cluster), cluster.bytes() / 1_000_000);
+    let mut text = format!("{}: {objects} objects with {} MB were read\n", cluster.name(), cluster.bytes() / 1_000_000);
     text += &ranges_text(&cluster.ranges());
     text += &lines("gap", &cluster.gaps());
     text.extend(problems.iter().map(|problem| format!("  LOST: {problem}\n")));
+    if !cluster.progress_has_checksum && problems.is_empty() {
+        text +=
+            "  not checked: whether the latest moment is this cluster's; versions before 0.4.0 do not record that\n";
+    }
     if let Some(successor) = &verified.successor {
         text += &format!("  note: {}\n", describe_successor(successor));
     }

@@ -176,7 +176,10 @@ fn backup(status: &ClusterStatusResponse) -> String {
     if failover::following(status).is_some() {
         return "The backup of this cluster begins at its promotion.".into();
     }
-    let reached = age(backup).map(|age| format!("{} ({} s ago)", format_time(backup.time), age.as_secs()));
+    let reached = age(backup).map(|age| match backup.time.saturating_sub(now()) / SECOND {
+        ahead @ 2.. => format!("{} ({ahead} s ahead of this machine's clock)", format_time(backup.time)),
+        _ => format!("{} ({} s ago)", format_time(backup.time), age.as_secs()),
+    });
     let state = match (reached, old_backup_node(status)) {
         (Some(reached), None) if backup.error.is_empty() => format!("can be restored to {reached}"),
         (Some(reached), None) => format!("was copied up to {reached}"),
@@ -341,6 +344,8 @@ mod tests {
         assert!(to_table(&status).contains("(7200 s ago), and FAILS: denied"), "{}", to_table(&status));
         assert!(!to_table(&status).contains("can be restored"));
         assert_eq!(to_json(&status)["backup"]["error"], "denied");
+        status.nodes[0].backup = Some(BackupStatus { time: now() + 7200 * SECOND, ..Default::default() });
+        assert!(to_table(&status).contains("s ahead of this machine's clock"));
     }
 
     #[test]

@@ -74,7 +74,9 @@ async fn a_shard_whose_time_is_ahead_is_reported_until_the_others_have_caught_up
     const AHEAD: &str = "is ahead of the other shards";
     let site = site(|_| {}).await;
     site.set_time_ahead(1..=1).await;
-    until("the status shows it", || status(&site).error.contains(AHEAD)).await;
+    let moved = now();
+    until("a later round has ended", || status(&site).time > moved).await;
+    assert!(status(&site).error.contains(AHEAD));
     for command in [&["verify"][..], &["restore", "--config", &site.write_config("restored").1]] {
         let refused = site.backup(command);
         assert!(!refused.is_ok && refused.text.contains(AHEAD), "{refused:?}");

@@ -236,8 +236,10 @@ async fn the_files_of_another_cluster_are_found_even_without_a_checksum() {
     write_as_0_3_0(&site.node.server().status().await.cluster_id);
     assert!(site.backup(&["verify"]).is_ok);
     write_as_0_3_0("other");
-    let refused = site.backup(&["verify", "--cluster", "other"]);
-    assert!(!refused.is_ok && refused.text.contains("the data is that of"), "{refused:?}");
+    for command in [&["verify"][..], &["restore", "--config", &site.write_config("restored").1]] {
+        let refused = site.backup(&[command, &["--cluster", "other"]].concat());
+        assert!(!refused.is_ok && refused.text.contains("the data is that of"), "{refused:?}");
+    }
     site.create();
     assert!(site.backup(&["verify"]).is_ok && fs_err::read_to_string(&description).expect("read").contains("checksum"));
     tokio::join!(site.node.shutdown(), other.node.shutdown());
@@ -298,12 +300,33 @@ async fn a_restore_skips_a_damaged_snapshot_but_never_silently_picks_an_earlier_
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_restore_warns_of_the_changes_that_an_interrupted_copy_has_left() {
+    let site = Site::start(|_| {}).await;
+    site.create();
+    let (_, early) = duplicate(&site, "early");
+    site.fill("later", 20).await;
+    site.create();
+    let warns = |name| {
+        let restored = site.backup(&["restore", "--config", &site.write_config(name).1]);
+        assert!(restored.is_ok, "{restored:?}");
+        restored.text.contains("some shards have later changes")
+    };
+    assert!(!warns("whole"));
+    let top = entries(&site.storage()).remove(0);
+    fs_err::copy(early.join("progress.json"), top.join("progress.json")).expect("copied");
+    let copied_before = entries(&early.join("2/log")).len();
+    entries(&top.join("2/log"))[copied_before..].iter().for_each(|segment| remove(segment));
+    assert!(warns("interrupted"));
+    site.node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn damage_after_a_split_is_reported_and_keeps_the_earlier_backup_from_being_pruned() {
     let site = Site::start(|config| config.data_shards = 1).await;
     site.fill("before", 5).await;
     site.create();
     let description = || fs_err::read_to_string(entries(&site.storage())[0].join("cluster.json")).expect("read");
-    let before = description();
+    let (_, early) = duplicate(&site, "early");
     let mut split = Command::new(env!("CARGO_BIN_EXE_everstep"));
     split.args(["cluster", "shards", "2", "--address", &site.node.server().node_status().peer_address]);
     assert!(tokio::task::block_in_place(|| split.output()).expect("it runs").status.success());
@@ -316,11 +339,16 @@ async fn damage_after_a_split_is_reported_and_keeps_the_earlier_backup_from_bein
     // New shards have no snapshots at first.
     let (storage, top) = duplicate(&site, "old-description");
     remove(&top.join("2/snapshots"));
-    fs_err::write(top.join("cluster.json"), before).expect("written");
-    for command in [&["verify"][..], &["restore", "--config", &site.write_config("restored").1]] {
-        let refused = site.backup_in(&storage, command);
-        assert!(!refused.is_ok && refused.text.contains("is from before a split"), "{refused:?}");
+    for name in ["cluster.json", "progress.json"] {
+        fs_err::copy(early.join(name), top.join(name)).expect("copied");
+        for command in [&["verify"][..], &["restore", "--config", &site.write_config("restored").1]] {
+            let refused = site.backup_in(&storage, command);
+            assert!(!refused.is_ok && refused.text.contains("is from before a split"), "{name}: {refused:?}");
+        }
     }
+    let (storage, top) = duplicate(&site, "spare");
+    fs_err::rename(top.join("cluster.spare.json"), top.join("cluster.json")).expect("there is a spare");
+    assert!(site.backup_in(&storage, &["verify"]).is_ok);
 
     let losses: [fn(&Path); 2] = [|top| flip(&newest_file(top)), |top| flip(&last(&top.join("2/log")))];
     for (number, lose) in losses.into_iter().enumerate() {
