@@ -4,7 +4,7 @@
 //! The catalog is built from object listings and snapshot manifests. It reads no snapshot files or log segments, so it
 //! finds missing objects but not corrupt contents; `verify` finds those.
 
-use std::collections::BTreeSet;
+use std::cmp::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
@@ -13,12 +13,11 @@ use everstep_cluster::uuid_of;
 use everstep_objectstore::{Damaged, KeyError};
 use futures::{StreamExt, TryStreamExt, stream};
 use statemachine::state::Split;
-use statemachine::time::MINUTE;
 use statemachine::{Kv, tables};
 
 use super::checksum::Decoded;
 use super::objects::{
-    CLUSTER, Description, ENCRYPTED_FORMAT, Missing, PROGRESS, Progress, ShardObjects, SnapshotName, file_path,
+    CLUSTER, Description, ENCRYPTED_FORMAT, Missing, PROGRESS, Progress, SPARE, ShardObjects, SnapshotName, file_path,
     in_cluster,
 };
 use super::ranges::{TimeRange, ago, missing};
@@ -28,8 +27,6 @@ use super::{Problem, Storage};
 const READS_MAX: usize = 16;
 /// A backup that is older has stopped, or was set back.
 pub(super) const AGE_MAX: Duration = Duration::from_hours(1);
-/// How far one time may be ahead of another of the same instant. A round of copying the logs can take minutes.
-pub(super) const LEAD_MAX: i64 = 5 * MINUTE;
 
 /// One cluster's objects in a backup storage.
 #[derive(Debug, Clone, Default)]
@@ -44,6 +41,8 @@ pub struct StoredCluster {
     pub(super) splits: Vec<Split>,
     /// `progress.json` or the storage has shards that `cluster.json` does not know.
     pub(super) lacks_splits: bool,
+    /// `cluster.json` or its spare, if the other stands in for it.
+    pub(super) lost_copy: Option<&'static str>,
     pub(super) description_has_checksum: bool,
     pub progress_has_checksum: bool,
 }
@@ -54,8 +53,9 @@ impl StoredCluster {
         let progress = read_progress(storage, uuid).await?;
         // This must come before `cluster.json`, which records a split before its children get folders.
         let last_shard = storage.folders_in(uuid).await?.iter().filter_map(|name| name.parse::<u32>().ok()).max();
-        let text = storage.read_plain(&format!("{uuid}/{CLUSTER}")).await?.unwrap_or_default();
-        if let Some(Decoded { contents: description, has_checksum }) = Description::decode(uuid, &text) {
+        if let Some((Decoded { contents: description, has_checksum }, lost_copy)) =
+            read_description(storage, uuid).await?
+        {
             check_format(storage, uuid, &description)?;
             // The file may be outdated or lack a checksum, and a shard count that is too low would make a restore skip shards.
             // So trust the count only if no further shard has snapshots.
@@ -63,7 +63,7 @@ impl StoredCluster {
             if !has_more || storage.list(&format!("{uuid}/{next}/snapshots")).await?.is_empty() {
                 let listed = Self::list(storage, uuid, description, progress).await?;
                 let lacks_splits = listed.lacks_splits || has_more;
-                return Ok(Self { description_has_checksum: has_checksum, lacks_splits, ..listed });
+                return Ok(Self { description_has_checksum: has_checksum, lacks_splits, lost_copy, ..listed });
             }
         }
         Ok(Self { uuid: uuid.into(), ..Self::default() })
@@ -96,6 +96,7 @@ impl StoredCluster {
             first_shards,
             splits,
             lacks_splits,
+            lost_copy: None,
             description_has_checksum: false,
             progress_has_checksum: has_checksum,
         })
@@ -150,8 +151,8 @@ impl StoredCluster {
     pub fn problems(&self) -> Vec<Problem> {
         let mut problems = if self.shards.is_empty() { vec![Problem::NoDescription] } else { Vec::new() };
         problems.extend(self.lacks_splits.then_some(Problem::OldDescription));
-        if self.records_gaps && self.shards_at(i64::MIN).into_iter().any(|shard| self.shards[shard].progress.is_none())
-        {
+        let needs_progress = self.records_gaps || self.shards.iter().any(|objects| !objects.expected.is_empty());
+        if needs_progress && self.shards_at(i64::MIN).into_iter().any(|shard| self.shards[shard].progress.is_none()) {
             problems.push(Problem::NoProgress);
         }
         let live = self.live_shards();
@@ -178,17 +179,14 @@ impl StoredCluster {
         if problems.is_empty() && self.lacks_latest_moment() {
             problems.push(Problem::NoSnapshotAfterGap);
         }
+        problems.extend(self.lost_copy.map(|path| Problem::NoCopyOfDescription { path }));
         problems.extend(self.shard_ahead());
         problems
     }
 
-    /// Finds a shard whose time was far ahead of another's in the latest round. The latest moment is that of the slowest shard,
-    /// so it looks recent, but lacks the changes of this one.
     pub(super) fn shard_ahead(&self) -> Option<Problem> {
-        let of_shard = |shard: usize| Some((self.shards[shard].progress.filter(|it| !it.has_ended)?.until, shard));
-        let times = BTreeSet::from_iter((0..self.shards.len()).filter_map(of_shard));
-        let (&(slowest, _), &(until, shard)) = (times.first()?, times.last()?);
-        (until.saturating_sub(slowest) > LEAD_MAX).then_some(Problem::ShardAhead { shard, until })
+        let progress = Vec::from_iter(self.shards.iter().map_while(|objects| objects.progress));
+        Progress::lead(&progress).map(Problem::ShardAhead)
     }
 
     /// Returns the time of the latest log segment that `progress.json` does not know.
@@ -224,6 +222,28 @@ impl StoredCluster {
     pub fn bytes(&self) -> u64 {
         self.shards.iter().map(ShardObjects::bytes).sum()
     }
+}
+
+/// Returns the better of `cluster.json` and its spare, and the other's name if that should be the same and is not.
+async fn read_description(
+    storage: &Storage,
+    uuid: &str,
+) -> anyhow::Result<Option<(Decoded<Description>, Option<&'static str>)>> {
+    let read = async |name| {
+        let object = storage.read_plain(&format!("{uuid}/{name}")).await?;
+        anyhow::Ok(Description::decode(uuid, &object.unwrap_or_default()))
+    };
+    let (main, spare) = tokio::try_join!(read(CLUSTER), read(SPARE))?;
+    let rank =
+        |file: &Option<Decoded<Description>>| file.as_ref().map(|it| (it.has_checksum, it.contents.splits.len()));
+    Ok(match rank(&main).cmp(&rank(&spare)) {
+        Ordering::Less => spare.map(|file| (file, Some(CLUSTER))),
+        Ordering::Equal => main.map(|file| (file, None)),
+        Ordering::Greater => main.map(|file| {
+            let lost = file.contents.needs_spare().then_some(SPARE);
+            (file, lost)
+        }),
+    })
 }
 
 /// Fails unless this binary can read a cluster's backup, and has keys exactly if the backup is encrypted.
@@ -376,18 +396,6 @@ mod tests {
         assert_eq!(cluster.problems(), []);
         cluster.shards[0].snapshots.pop_last();
         assert_eq!(cluster.problems(), [Problem::NoSnapshotAfterGap]);
-    }
-
-    #[test]
-    fn a_shard_that_is_far_ahead_is_a_problem_unless_the_others_have_ended() {
-        let problems = |minutes: i64, has_ended| {
-            let mut shards = vec![ShardObjects::example(&[(1, MS)], &[(2, 9, 2 * MS)]); 2];
-            shards[0].progress = Some(Progress { last: 9, until: MINUTE, has_ended });
-            shards[1].progress = Some(Progress { last: 9, until: minutes * MINUTE, has_ended: false });
-            StoredCluster { shards, first_shards: 1, ..StoredCluster::default() }.problems()
-        };
-        assert_eq!([problems(6, false), problems(7, true)], [[], []]);
-        assert_eq!(problems(7, false), [Problem::ShardAhead { shard: 1, until: 7 * MINUTE }]);
     }
 
     #[test]

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
+use everstep_base::clock;
 use everstep_base::rate_limit::Pacer;
 use futures::future::join_all;
 use parking_lot::{Mutex, MutexGuard};
@@ -19,7 +20,8 @@ use tokio::time::Instant;
 use super::checks::FileChecks;
 use super::log_copy::LogCopy;
 use super::objects::{
-    CLUSTER, Description, ENCRYPTED_FORMAT, Missing, PROGRESS, Progress, SPARE, ShardObjects, in_cluster,
+    CLUSTER, Description, ENCRYPTED_FORMAT, Missing, PROGRESS, Progress, SPARE, ShardObjects, TIMES_DIFFER_MAX,
+    in_cluster,
 };
 use super::source::SourceCluster;
 use super::{Source, Storage, StoredCluster, checksum};
@@ -31,8 +33,6 @@ const ATTEMPTS_MAX: usize = 3;
 /// A copy that a split interrupts is repeated for so long after the split's latest step, at this interval.
 const SPLIT_TIMEOUT: Duration = Duration::from_secs(5);
 const SPLIT_RETRY_DELAY: Duration = Duration::from_millis(200);
-/// Longest wait for a shard's time to catch up with the other shards.
-const TIMES_DIFFER_MAX: i64 = 10 * SECOND;
 
 /// Log entries that a backup will never get, because every node purged them before they were copied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -253,6 +253,7 @@ impl Copies {
         let open = taken.filter(|(shard, _)| live.contains(shard) || self.lacks_end(&self.known().stored, *shard));
         let mut logs = Vec::from_iter(open.map(|(shard, log)| log.unwrap_or_else(|| LogCopy::new(self, shard))));
         let shards = Vec::from_iter(logs.iter().map(|log| log.shard));
+        let began = Instant::now();
         let fetched = join_all(logs.iter_mut().map(|log| log.fetch(self))).await;
         self.known().is_compared |= fetched.iter().all(Result::is_ok);
         let latest = logs.iter().map(|log| log.progress().until).max().unwrap_or_default();
@@ -278,9 +279,11 @@ impl Copies {
             last: objects.stretches().last().map_or(0, |log| log.last).max(objects.progress.unwrap_or_default().last),
             until: objects.copied_until().unwrap_or_default(),
             has_ended: true,
+            is_ahead: false,
         }));
         logs.iter()
             .for_each(|log| progress[log.shard] = Progress { has_ended: !live.contains(&log.shard), ..log.progress() });
+        Progress::mark_ahead(&mut progress, clock::nanos(began.elapsed()));
         let object = Progress::encode(&self.source.uuid, &progress, self.source.members())?;
         self.storage.write_plain(&format!("{}/{PROGRESS}", self.source.uuid), object.into()).await?;
         for (objects, progress) in self.known().stored.shards.iter_mut().zip(progress) {
@@ -337,7 +340,7 @@ impl Copies {
             description.format = ENCRYPTED_FORMAT;
         }
         let text = Bytes::from(checksum::encode(&self.source.uuid, &description)?);
-        if description.format > 1 {
+        if description.needs_spare() {
             self.storage.write_plain(&format!("{}/{SPARE}", self.source.uuid), text.clone()).await?;
         }
         self.storage.write_plain(&format!("{}/{CLUSTER}", self.source.uuid), text).await

@@ -50,7 +50,7 @@ pub use copies::{Copies, Gap};
 pub use encryption::{Storages, open, open_existing, source_keys};
 pub use everstep_objectstore::{Keys, Storage};
 pub use later_exports::LaterExports;
-pub use problem::Problem;
+pub use problem::{Lead, Problem};
 pub use prune::{Pruned, delete, prune};
 pub use ranges::{TimeRange, format_time};
 pub use restore::{RestoreOptions, Restored, describe_successor, restore};

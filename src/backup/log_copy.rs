@@ -84,7 +84,7 @@ impl LogCopy {
 
     /// Returns how far the shard is copied, once `store` has succeeded.
     pub(super) fn progress(&self) -> Progress {
-        Progress { last: self.segment.first() - 1, until: self.until, has_ended: false }
+        Progress { last: self.segment.first() - 1, until: self.until, ..Progress::default() }
     }
 
     /// Fetches everything that was committed before the call. If no replica has the next entry, goes on after a gap.

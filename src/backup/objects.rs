@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! <UUID of the cluster>/cluster.json                       its name, the number of its data shards, and their splits
-//! <UUID of the cluster>/cluster.spare.json                 a copy of it for the operator, if there are splits or keys
+//! <UUID of the cluster>/cluster.spare.json                 a copy of it, if there are splits or keys
 //! <UUID of the cluster>/progress.json                      how far the latest copy has come in each shard, and the members
 //! <UUID of the cluster>/claims/<seal number>               the promoted standby, a recovery, or that the seal was undone
 //! <UUID of the cluster>/seals/<seal number>                the cluster used this storage when it was sealed
@@ -22,11 +22,13 @@ use proto::everstep::peer::v1::{SnapshotFile, SnapshotManifest};
 use serde::{Deserialize, Serialize};
 use statemachine::split::layout;
 use statemachine::state::Split;
+use statemachine::time::{MINUTE, SECOND};
 
 use super::checksum::{self, Decoded};
+use super::problem::Lead;
 
 pub(super) const CLUSTER: &str = "cluster.json";
-/// Version 0.2.0 overwrites `cluster.json` without reading it, and nobody could write the splits by hand.
+/// A copy of `cluster.json`, which version 0.2.0 overwrites without reading it. Nobody could write the splits by hand.
 pub(super) const SPARE: &str = "cluster.spare.json";
 pub(super) const PROGRESS: &str = "progress.json";
 /// Version of the backup format. A binary refuses the versions that it does not know. A plain backup has version 1
@@ -36,6 +38,10 @@ const FORMAT: u32 = 2;
 pub(super) const ENCRYPTED_FORMAT: u32 = 3;
 /// Largest data shard count that is accepted in `cluster.json`.
 const SHARDS_MAX: u32 = 4096;
+/// How far the times of two shards may differ at one instant.
+pub(super) const TIMES_DIFFER_MAX: i64 = 10 * SECOND;
+/// Version 0.3.0 marks no shard as ahead, and its rounds of copying are assumed to take at most this long.
+const OLD_ROUND_MAX: i64 = 5 * MINUTE;
 
 /// Contents of `cluster.json`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -70,6 +76,11 @@ impl Description {
 
     pub(super) fn first_shards(&self) -> u32 {
         self.first_shards.unwrap_or(self.data_shards)
+    }
+
+    /// Returns whether version 0.2.0 could not have written this description.
+    pub(super) fn needs_spare(&self) -> bool {
+        self.format >= FORMAT
     }
 
     /// Decodes the `cluster.json` of the cluster `uuid`, unless it is damaged.
@@ -119,6 +130,9 @@ pub struct Progress {
     /// The shard was split, and its children go on.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_ended: bool,
+    /// The shard's time is ahead of the slowest shard's, by more than the copying explains.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_ahead: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -162,11 +176,11 @@ impl ProgressFile {
     }
 }
 
-/// Returns the members that `progress.json` names, if the backup has entries of the system shard after `index`.
-pub(super) fn members_after(uuid: &str, object: &[u8], index: u64) -> Members {
-    let is_later = |file: &ProgressFile| file.shards.first().is_some_and(|system| system.last > index);
-    let file = ProgressFile::decode(uuid, object).map(|file| file.contents);
-    file.filter(is_later).map(|file| file.members).unwrap_or_default()
+/// Returns the members that `progress.json` names, which are none unless the backup has entries of the system shard after `index`.
+/// Returns `None` if the object is damaged.
+pub(super) fn members_after(uuid: &str, object: &[u8], index: u64) -> Option<Members> {
+    let ProgressFile { shards, members, .. } = ProgressFile::decode(uuid, object)?.contents;
+    Some(if shards.first().is_some_and(|system| system.last > index) { members } else { Members::new() })
 }
 
 impl Progress {
@@ -175,14 +189,33 @@ impl Progress {
         shards.iter().filter(|shard| !shard.has_ended).map(|shard| shard.until).min().unwrap_or_default()
     }
 
+    /// Marks the shards whose time is ahead, if reading all times has taken at most `reading` nanoseconds.
+    pub(super) fn mark_ahead(shards: &mut [Self], reading: i64) {
+        let limit = Self::of_all(shards).saturating_add(reading + TIMES_DIFFER_MAX);
+        shards.iter_mut().for_each(|shard| shard.is_ahead = !shard.has_ended && shard.until > limit);
+    }
+
+    /// Returns the shard that is furthest ahead.
+    pub(super) fn lead(shards: &[Self]) -> Option<Lead> {
+        let (shard, progress) =
+            shards.iter().enumerate().filter(|(_, it)| it.is_ahead).max_by_key(|(_, it)| it.until)?;
+        Some(Lead { shard, by: progress.until.saturating_sub(Self::of_all(shards)) })
+    }
+
     pub(super) fn encode(uuid: &str, shards: &[Self], members: Members) -> serde_json::Result<Vec<u8>> {
         checksum::encode(uuid, &ProgressFile { shards: shards.to_vec(), hash: Self::hash(shards), members })
     }
 
     /// Decodes the `progress.json` of the cluster `uuid` into each shard's progress. That is empty if the object is damaged.
     pub(super) fn decode(uuid: &str, object: &[u8]) -> Decoded<Vec<Self>> {
-        let file = ProgressFile::decode(uuid, object);
-        file.map(|file| Decoded { contents: file.contents.shards, has_checksum: file.has_checksum }).unwrap_or_default()
+        let Some(Decoded { contents, has_checksum }) = ProgressFile::decode(uuid, object) else {
+            return Decoded::default();
+        };
+        let mut shards = contents.shards;
+        if !has_checksum {
+            Self::mark_ahead(&mut shards, OLD_ROUND_MAX);
+        }
+        Decoded { contents: shards, has_checksum }
     }
 
     fn hash(shards: &[Self]) -> String {
@@ -367,7 +400,10 @@ mod tests {
         let members = Members::from([(4, "d:7234".into())]);
         let object =
             Progress::encode("a", &[Progress { last: 7, ..Progress::default() }], members.clone()).expect("JSON");
-        assert_eq!([members_after("a", &object, 6), members_after("a", &object, 7)], [members, Members::new()]);
+        assert_eq!(
+            [members_after("a", &object, 6), members_after("a", &object, 7)],
+            [Some(members), Some(Members::new())]
+        );
     }
 
     #[test]
@@ -388,8 +424,24 @@ mod tests {
     }
 
     #[test]
+    fn a_shard_is_ahead_only_by_more_than_the_copying_explains() {
+        let lead = |seconds: i64, has_ended| {
+            let mut shards = [1, seconds].map(|it| Progress { until: it * SECOND, ..Progress::default() });
+            shards[0].has_ended = has_ended;
+            Progress::mark_ahead(&mut shards, 60 * SECOND);
+            Progress::lead(&shards)
+        };
+        assert_eq!([lead(71, false), lead(72, true)], [None, None]);
+        assert_eq!(lead(72, false), Some(Lead { shard: 1, by: 71 * SECOND }));
+
+        let shards = [1, 7].map(|it| Progress { until: it * MINUTE, ..Progress::default() });
+        let of_0_3_0 = serde_json::json!({ "shards": shards, "hash": Progress::hash(&shards) }).to_string();
+        assert!(Progress::lead(&Progress::decode("a", of_0_3_0.as_bytes()).contents).is_some());
+    }
+
+    #[test]
     fn a_corrupt_progress_file_is_ignored() {
-        let shards = [Progress { last: 7, until: 1234, has_ended: false }];
+        let shards = [Progress { last: 7, until: 1234, ..Progress::default() }];
         let members = Members::from([(4, "d:7000".into())]);
         let text = String::from_utf8(Progress::encode("a", &shards, members).expect("numbers")).expect("JSON");
         assert_eq!(Progress::decode("a", text.as_bytes()).contents, shards);

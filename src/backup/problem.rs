@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use statemachine::time::SECOND;
+
 use super::describe_successor;
 use super::objects::{CLUSTER, Missing, PROGRESS, SnapshotName, in_cluster};
 use super::ranges::{TimeRange, format_time};
@@ -11,6 +13,7 @@ use super::ranges::{TimeRange, format_time};
 pub enum Problem {
     NoDescription,
     OldDescription,
+    NoCopyOfDescription { path: &'static str },
     ForeignRows { uuid: String, cluster_id: String },
     NoProgress,
     NoSnapshot { shard: usize },
@@ -19,7 +22,7 @@ pub enum Problem {
     LostFile { shard: usize, snapshot: SnapshotName, path: String },
     LostEntries { shard: usize, entries: Missing },
     Damaged { shard: usize, path: String },
-    ShardAhead { shard: usize, until: i64 },
+    ShardAhead(Lead),
     MissingMoments(TimeRange),
     Stopped { latest: i64, now: i64 },
     InTheFuture { latest: i64, now: i64 },
@@ -33,6 +36,9 @@ impl fmt::Display for Problem {
         match self {
             Self::NoDescription => write!(f, "{CLUSTER} is missing, damaged or another cluster's"),
             Self::OldDescription => write!(f, "{CLUSTER} is from before a split, and hides all later changes"),
+            Self::NoCopyOfDescription { path } => {
+                write!(f, "{path} is missing, damaged or outdated; its copy stands in until the next backup writes it")
+            }
             Self::ForeignRows { uuid, cluster_id } => {
                 write!(f, "the data is that of {uuid} (`{cluster_id}`), so {CLUSTER} or the folder's name is wrong")
             }
@@ -57,19 +63,14 @@ impl fmt::Display for Problem {
                 write!(f, "the log of shard {shard} has lost the entries {first} to {last}")
             }
             Self::Damaged { shard, path } => write!(f, "{shard}/{path} is damaged"),
-            Self::ShardAhead { shard, until } => write!(
-                f,
-                "the time of shard {shard}, {}, is ahead of the other shards, as after a wrong clock, so its latest changes \
-                 cannot be restored until they have caught up",
-                format_time(*until)
-            ),
+            Self::ShardAhead(lead) => write!(f, "{lead}"),
             Self::MissingMoments(TimeRange { from, until }) => {
                 write!(f, "the moments from {} to {} cannot be restored", format_time(*from), format_time(*until))
             }
             Self::Stopped { latest, now } => write!(
                 f,
                 "the latest moment, {}, is more than an hour or --keep before now, {}: the backup has stopped or was set back, \
-                 or this machine's clock is ahead of the cluster's",
+                 or a clock is wrong",
                 format_time(*latest),
                 format_time(*now)
             ),
@@ -92,5 +93,32 @@ impl fmt::Display for Problem {
                 write!(f, "this backup lacks all changes since {}", describe_successor(successor))
             }
         }
+    }
+}
+
+/// How far a shard's time is ahead of the slowest shard's. All shards are restored to the time of that one, which looks recent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Lead {
+    pub shard: usize,
+    pub by: i64,
+}
+
+impl Lead {
+    /// Returns for how long the shard may have acknowledged writes that the latest moment lacks. A time that is ahead runs an eighth
+    /// slower.
+    pub(super) fn unrestorable(self) -> i64 {
+        self.by.saturating_add(self.by / 7)
+    }
+}
+
+impl fmt::Display for Lead {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "the time of shard {} is ahead of the other shards, as after a wrong clock, so its changes of up to {} s cannot be \
+             restored until they have caught up",
+            self.shard,
+            self.unrestorable() / SECOND + 1
+        )
     }
 }

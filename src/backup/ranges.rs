@@ -193,9 +193,9 @@ mod tests {
     #[test]
     fn the_time_of_an_idle_shard_advances_only_if_its_log_is_complete() {
         let mut shard = ShardObjects::example(&[(10, 100)], &[(11, 20, 150)]);
-        shard.progress = Some(Progress { last: 20, until: 900, has_ended: false });
+        shard.progress = Some(Progress { last: 20, until: 900, ..Progress::default() });
         assert_eq!((ranges(&shard), shard.lost_entries(None)), (vec![(100, 900)], vec![]));
-        shard.progress = Some(Progress { last: 23, until: 900, has_ended: false });
+        shard.progress = Some(Progress { last: 23, until: 900, ..Progress::default() });
         assert_eq!(
             (ranges(&shard), shard.lost_entries(None)),
             (vec![(100, 150)], vec![Missing { first: 21, last: 23 }])

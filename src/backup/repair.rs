@@ -25,7 +25,7 @@ impl Copies {
         let listed = async {
             match StoredCluster::read(&self.storage, uuid).await? {
                 stored if !stored.shards.is_empty() => {
-                    anyhow::Ok((stored.records_gaps && stored.description_has_checksum, stored))
+                    anyhow::Ok((stored.description_has_checksum && stored.lost_copy.is_none(), stored))
                 }
                 _ => Ok((false, StoredCluster::read_as(&self.storage, uuid, description).await?)),
             }

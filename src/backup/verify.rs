@@ -8,13 +8,16 @@ use anyhow::{Context, bail, ensure};
 use everstep_base::{blocking, boxed, clock};
 use everstep_raft::Rebuild;
 
-use super::catalog::{AGE_MAX, LEAD_MAX};
+use super::catalog::AGE_MAX;
 use super::checks::{FileChecks, read_segment};
 use super::objects::{ShardObjects, SnapshotName};
 use super::ranges::{ago, missing};
 use super::rebuild::{in_scratch, rebuild};
 use super::standby::claims::Claims;
 use super::{ClusterTime, Problem, Storage, StoredCluster, unchecked};
+
+/// How far the latest moment may be ahead of the current time.
+const LEAD_MAX: i64 = 5 * statemachine::time::MINUTE;
 
 /// Result of reading a cluster's backup.
 #[derive(Debug, Clone)]
@@ -73,6 +76,8 @@ pub async fn verify(storage: &Storage, mut cluster: StoredCluster, scratch: &Pat
     if damaged.iter().any(|paths| !paths.is_empty()) || !cluster.problems().is_empty() {
         let now = StoredCluster::read(storage, &cluster.uuid).await?;
         forget_pruned(&mut cluster, &now);
+        // The two copies are written one after the other.
+        cluster.lost_copy = cluster.lost_copy.and(now.lost_copy);
     }
     for (shard, (objects, paths)) in cluster.shards.iter_mut().zip(damaged).enumerate() {
         for path in paths {

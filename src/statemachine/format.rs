@@ -208,6 +208,8 @@ rules! {
     Standby since V3;
     /// A data shard knows its slots and refuses the ops of others. A task queue's home follows the slot map.
     SlotRanges since V3;
+    /// The idle shards of a promoted standby begin at the primary's time like the others, even if that is ahead of the clock.
+    PromotionKeepsTime since V4;
     /// A primary tells its standbys of its lease, because it can no longer be rolled back to a version that has none.
     LeaseIsAnnounced since V4;
     /// A node checks its files for damage before they enter a snapshot. It does so as soon as it knows this format.

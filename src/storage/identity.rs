@@ -33,6 +33,8 @@ pub enum Note {
     Claimed,
     /// Whether this standby's primary has a lease.
     PrimaryHasLease,
+    /// For how many minutes this standby may lack the writes of a shard whose time is ahead.
+    MinutesLacking,
     /// Why this node must not start: it has met members that it has forgotten, or another recovery.
     Called,
     /// The addresses in `join` at the last start.
@@ -56,7 +58,7 @@ pub enum Note {
 }
 
 impl Note {
-    const ALL: [Self; 17] = [
+    const ALL: [Self; 18] = [
         Self::Founders,
         Self::Started,
         Self::Standby,
@@ -64,6 +66,7 @@ impl Note {
         Self::Rival,
         Self::Claimed,
         Self::PrimaryHasLease,
+        Self::MinutesLacking,
         Self::Called,
         Self::Join,
         Self::Restored,
@@ -83,6 +86,7 @@ impl Note {
             Self::Standby => "has-standby",
             Self::Lease => "lease",
             Self::Rival => "rival",
+            Self::MinutesLacking => "minutes-lacking",
             Self::Claimed => "claimed",
             Self::PrimaryHasLease => "primary-has-lease",
             Self::Called => "called",

@@ -19,7 +19,7 @@ use proto::everstep::admin::v1::Survey;
 use statemachine::access::RECOVERED;
 use statemachine::time::SECOND;
 
-use crate::objects::{Members, PROGRESS, Progress, members_after};
+use crate::objects::{CLUSTER, Description, Members, PROGRESS, Progress, members_after};
 use crate::{Storage, format_time};
 
 const UNSEALED: &str = "unsealed";
@@ -246,11 +246,20 @@ impl Claims<'_> {
         Ok(Claim::decode(&self.storage.raw().write_once(&self.path(seal_number), claim.encode()).await?))
     }
 
+    /// Returns the primary's progress, which is empty if only `progress.json` is lost. Fails if its backup is not there.
+    pub(super) async fn progress_in_backup(&self) -> anyhow::Result<Vec<Progress>> {
+        let (raw, primary) = (self.storage.raw(), self.primary);
+        let object = raw.read(&format!("{primary}/{PROGRESS}")).await?;
+        let has_snapshots =
+            async || raw.list(&format!("{primary}/{SYSTEM_SHARD}/snapshots")).await.is_ok_and(|it| !it.is_empty());
+        ensure!(object.is_some() || has_snapshots().await, "{}/{primary}/{PROGRESS} is missing", self.storage);
+        Ok(Progress::decode(primary, &object.unwrap_or_default()).contents)
+    }
+
     /// Takes the primary's place under one seal. Returns false if the primary has undone that seal.
     pub(super) async fn take(&self, seal_number: u32, own: &Claim) -> anyhow::Result<bool> {
         // A directory that is not mounted is empty, and a claim there would decide nothing.
-        let progress = format!("{}/{PROGRESS}", self.primary);
-        ensure!(self.storage.raw().read(&progress).await?.is_some(), "{}/{progress} is missing", self.storage);
+        self.progress_in_backup().await?;
         if let Some((path, other)) = self.taken().await?.into_iter().find(|(_, claim)| claim != own) {
             bail!(self.error(&path, &other));
         }
@@ -311,8 +320,25 @@ impl Claims<'_> {
 /// Returns the members that the backup of a cluster names, if it knows more of the system shard than the survivors do.
 #[boxed]
 pub async fn later_members(location: &str, own: &Survey, plan: &RecoveryPlan) -> anyhow::Result<Members> {
-    let object = Storage::open_existing(location)?.raw().read(&format!("{}/{PROGRESS}", own.uuid)).await?;
-    Ok(members_after(&own.uuid, &object.unwrap_or_default(), plan.kept[&SYSTEM_SHARD].last.index))
+    members_since(&Storage::open_existing(location)?, &own.uuid, plan.kept[&SYSTEM_SHARD].last.index).await
+}
+
+async fn members_since(storage: &Storage, uuid: &str, index: u64) -> anyhow::Result<Members> {
+    let read = async |name| anyhow::Ok(storage.raw().read(&format!("{uuid}/{name}")).await?.unwrap_or_default());
+    if let Some(members) = members_after(uuid, &read(PROGRESS).await?, index) {
+        return Ok(members);
+    }
+    // Version 0.2.0 writes no `progress.json`.
+    if Description::decode(uuid, &read(CLUSTER).await?).is_some_and(|file| !file.contents.records_gaps) {
+        return Ok(Members::new());
+    }
+    // An operator may go on without the members, but not beside a rival.
+    if let Some(rival) = (Claims { storage, primary: uuid }).rival(Some(&Claim::Recovered)).await? {
+        bail!(rival);
+    }
+    bail!(
+        "{storage}/{uuid}/{PROGRESS} is missing or damaged, so it is unknown whether nodes have joined or this one was removed"
+    )
 }
 
 /// Keeps the standbys of a cluster that is about to be recovered from being promoted, and its lost nodes from writing.
@@ -388,7 +414,8 @@ mod tests {
         for uuid in ["real", "a", "b", "c", "d"] {
             claims.record_restore(uuid).await.expect("it is writable");
         }
-        let later = Progress { last: 1, until: everstep_base::clock::now() + 2 * DRILL_OUTLIVED_BY, has_ended: false };
+        let later =
+            Progress { last: 1, until: everstep_base::clock::now() + 2 * DRILL_OUTLIVED_BY, ..Progress::default() };
         for (uuid, has_rival) in [("p", false), ("real", true)] {
             let progress = Progress::encode(uuid, &[later], Members::new()).expect("it is JSON");
             storage.write(&format!("{uuid}/{PROGRESS}"), progress.into()).await.expect("it is writable");
@@ -412,6 +439,28 @@ mod tests {
         let mut survivors = claims.survivors().await.expect("it is readable");
         survivors.sort_unstable();
         assert_eq!(survivors, [1, 2]);
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_recovery_does_without_progress_only_in_a_backup_of_version_0_2_0() -> anyhow::Result<()> {
+        let folder = tempfile::tempdir()?;
+        let location = folder.path().to_string_lossy();
+        let (storage, own) = (Storage::open(&location)?, Survey { node_id: 1, uuid: "p".into(), ..Survey::default() });
+        let describe = async |text: &'static str| storage.raw().write(&format!("p/{CLUSTER}"), text.into()).await;
+        storage.raw().write("p/0/snapshots/1-1", Bytes::new()).await?;
+        describe(r#"{"format":1,"cluster_id":"a","data_shards":1}"#).await?;
+        assert_eq!(members_since(&storage, "p", 0).await?, Members::new());
+
+        describe(r#"{"format":1,"cluster_id":"a","data_shards":1,"records_gaps":true}"#).await?;
+        assert!(members_since(&storage, "p", 0).await.is_err());
+        storage.raw().write(&format!("p/{PROGRESS}"), "{".into()).await?;
+        assert!(members_since(&storage, "p", 0).await.is_err_and(|error| !error.is::<Succeeded>()));
+        storage.raw().delete(&format!("p/{PROGRESS}")).await?;
+        claim_for_recovery(&location, &own, &[1], 0).await?;
+
+        Claims { storage: &storage, primary: "p" }.claim(3, &Claim::Successor("s".into())).await?;
+        assert!(members_since(&storage, "p", 0).await.is_err_and(|error| error.is::<Succeeded>()));
+        Ok(())
     }
 
     #[tokio::test]

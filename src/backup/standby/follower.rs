@@ -14,6 +14,7 @@ use futures::future::{join_all, try_join_all};
 use proto::everstep::admin::v1::FencingStatus;
 use statemachine::op::{Op, answer, op};
 use statemachine::standby::{self, Advance, Kind, Primary, Stage, Standby};
+use statemachine::time::MINUTE;
 use tokio::time::{Instant, sleep};
 
 use super::claims::{Claim, Claims};
@@ -45,7 +46,7 @@ pub async fn follow(server: Arc<Server>, keys: Keys) {
     tokio::join!(follow_while_leading(server.clone(), &keys), watch_for_rivals(&server));
 }
 
-/// Runs on every node, so that each remembers a rival for the day on which the storage is gone.
+/// Runs on every node, so that each remembers a rival and a shard that is ahead for the day on which the storage is gone.
 async fn watch_for_rivals(server: &Server) {
     let mut opened = None;
     while let Some(row) = server.standby().filter(|row| row.stage() == Stage::Following) {
@@ -55,6 +56,9 @@ async fn watch_for_rivals(server: &Server) {
             opened = opened.or_else(|| Storage::open_existing(&primary.storage).ok());
             if let Some(storage) = &opened {
                 read_claims(server, storage, &primary).await.ok();
+                if let Ok(progress) = read_progress(storage, &primary).await {
+                    note_lead(server, &progress).await;
+                }
             }
         }
         periodic::wait(RIVAL_CHECK_INTERVAL).await;
@@ -77,6 +81,14 @@ async fn read_claims(server: &Server, storage: &Storage, primary: &Primary) -> a
     };
     server.update_fencing(learned).await;
     Ok(())
+}
+
+async fn note_lead(server: &Server, progress: &[Progress]) {
+    // Whole minutes, because each change is stored.
+    let lead = Progress::lead(progress).map_or(0, |lead| lead.unrestorable() / MINUTE + 1);
+    if lead != server.fencing().minutes_lacking {
+        server.update_fencing(|known| known.minutes_lacking = lead).await;
+    }
 }
 
 /// What the leader has read ahead. It outlasts errors and splits, because reading it again can take longer than the next of them.
@@ -166,6 +178,7 @@ async fn replay_while_leading(
             read_claims(server, storage, &primary).await?;
             next_check = Instant::now() + RIVAL_CHECK_INTERVAL;
         }
+        note_lead(server, &progress).await;
         // Without this, a wrong key would show only once the primary has new entries.
         storage.check_keys().await?;
         let (copied, progress) = (Progress::of_all(&progress), &progress);
@@ -177,7 +190,8 @@ async fn replay_while_leading(
         if moment > reached || readers.values().any(|reader| reader.replay(moment).is_some()) {
             replay_up_to(server, readers, moment).await?;
         }
-        server.note_standby_error(String::new());
+        server
+            .note_standby_error(Progress::lead(progress).map(|it| format!("in the primary, {it}")).unwrap_or_default());
         if moment >= copied {
             server.note_caught_up();
         }
@@ -209,10 +223,7 @@ async fn replay_up_to(server: &Server, readers: &mut BTreeMap<u32, LogReader>, m
 pub(super) async fn read_progress(storage: &Storage, primary: &Primary) -> anyhow::Result<Vec<Progress>> {
     let path = format!("{}/{PROGRESS}", primary.uuid);
     let progress = Progress::decode(&primary.uuid, &storage.raw().read(&path).await?.unwrap_or_default()).contents;
-    ensure!(
-        !progress.is_empty(),
-        "{storage}/{path} is missing or damaged; the primary writes it from version 0.3.0 on"
-    );
+    ensure!(!progress.is_empty(), "{storage}/{path} is missing or damaged, or the primary runs a version before 0.3.0");
     Ok(progress)
 }
 

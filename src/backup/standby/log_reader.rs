@@ -186,7 +186,7 @@ pub(super) async fn listed_progress(
         let is_next = split.children.iter().map(|child| child.shard as usize).eq(children.clone());
         if let Some(parent) = listed.get_mut(split.parent as usize).filter(|it| is_next && it.until >= split.time) {
             (parent.until, parent.has_ended) = (split.time, true);
-            let first = Progress { last: FIRST_INDEX, until: split.time, has_ended: false };
+            let first = Progress { last: FIRST_INDEX, until: split.time, ..Progress::default() };
             listed.extend(try_join_all(children.map(|shard| advance((shard, first)))).await?);
         }
     }
@@ -232,7 +232,7 @@ mod tests {
             layout::splits_towards(layout::ranges(1, []), 2).map(|split| Split { time: 20, ..split }).collect();
         let description = Description::new("c".into(), 1, splits);
         storage.write(&format!("p/{CLUSTER}"), crate::checksum::encode("p", &description)?.into()).await?;
-        let recorded = [Progress { last: FIRST_INDEX, until: 10, has_ended: false }; 2];
+        let recorded = [Progress { last: FIRST_INDEX, until: 10, ..Progress::default() }; 2];
         for (shard, time, expected) in [(0, 50, 10), (2, 40, 10), (1, 20, 20), (3, 30, 30)] {
             let name = LogName { first: FIRST_INDEX + 1, last: FIRST_INDEX + 5, time };
             storage.write(&format!("p/{shard}/{}", name.path()), "entries".into()).await?;
@@ -252,7 +252,7 @@ mod tests {
         storage.write(&path(4), "damaged".into()).await?;
         let row = Standby { next: 1, shard_row: ShardRow::default().encode().into(), ..Standby::default() };
         let (mut reader, progress) =
-            (LogReader::new("p/1".into(), &row)?, Progress { last: 6, until: 6, has_ended: false });
+            (LogReader::new("p/1".into(), &row)?, Progress { last: 6, until: 6, ..Progress::default() });
         assert!(reader.read(&storage, progress, 0, Format::V3).await.is_err());
         storage.delete(&path(3)).await?;
         store(&storage, 4, 4, 3).await;
@@ -272,7 +272,7 @@ mod tests {
         let read = async |next, last| {
             let row = Standby { next, shard_row: ShardRow::default().encode().into(), ..Standby::default() };
             let mut reader = LogReader::new("p/1".into(), &row).expect("a valid row");
-            let until = reader.read(&storage, Progress { last, until: 15, has_ended: false }, 0, Format::V3).await;
+            let until = reader.read(&storage, Progress { last, until: 15, ..Progress::default() }, 0, Format::V3).await;
             until.map(|until| (until, reader)).map_err(|error| error.to_string())
         };
         let (until, mut reader) = read(5, 12).await.expect("nothing is missing");

@@ -18,6 +18,7 @@ use statemachine::Rule;
 use statemachine::op::SealShard;
 use statemachine::standby::{Cut, End, Fenced, Kind, Primary, Stage, Standby};
 use statemachine::tables::ShardRow;
+use statemachine::time::MINUTE;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::claims::{Claim, Claims, Succeeded};
@@ -48,7 +49,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 #[derive(Clone, Copy)]
 struct Seal {
     number: u32,
-    /// How far the primary's backup went when the promotion began.
+    /// How far the primary's backup went when the promotion began; `i64::MAX` if that is unknown.
     stored: i64,
 }
 
@@ -84,6 +85,9 @@ pub(super) async fn promote(
     if before.stage() == Stage::Following {
         let is_hasty = request.ignore_storage || simulation::omits(Safeguard::FullPromotion);
         let was_promised = server.fencing().primary_has_lease;
+        if force && !is_hasty && server.primary_seal().is_none() {
+            refuse_lead(server.fencing().minutes_lacking)?;
+        }
         let claimed = match force {
             true => take_by_force(server, &before, is_hasty).await?,
             false => Some(claim_seal(server, &before).await?),
@@ -101,6 +105,9 @@ pub(super) async fn promote(
             confirm_claim(server, &before).await?;
         }
         is_complete = claimed.is_some_and(|seal| !force || seal.holds(server));
+        if !is_complete && !is_hasty {
+            refuse_lead(minutes_lacking(server).await)?;
+        }
         ensure!(
             has_lease_ended || is_complete || !request.requires_fence,
             "this standby is not promoted, because the primary has no lease and has not sealed itself, so it may still accept \
@@ -114,8 +121,26 @@ pub(super) async fn promote(
     // A primary finds the claim in any format, but it needs a format with seals to act on it.
     let is_fenced = row.is_fenced && ShardRow::decode(&row.shard_row)?.format.has(Rule::Standby);
     open_shards(server, &row).await?;
-    tracing::warn!(moment = format_time(row.reached), is_complete, "the standby is promoted, and accepts writes");
-    Ok(PromoteStandbyResponse { moment: row.reached, is_complete, is_fenced, is_resynced, has_lease_ended })
+    let lacking = if is_complete { 0 } else { minutes_lacking(server).await };
+    let moment = row.reached.saturating_sub(lacking.saturating_mul(MINUTE));
+    tracing::warn!(moment = format_time(moment), is_complete, "the standby is promoted, and accepts writes");
+    Ok(PromoteStandbyResponse { moment, is_complete, is_fenced, is_resynced, has_lease_ended })
+}
+
+/// Returns for how long before the standby's moment it may lack the writes of a shard whose time is ahead.
+async fn minutes_lacking(server: &Arc<Server>) -> i64 {
+    let known = server.status().await.nodes.into_iter().filter_map(|node| node.fencing);
+    known.map(|fencing| fencing.minutes_lacking).max().unwrap_or_default()
+}
+
+fn refuse_lead(minutes_lacking: i64) -> anyhow::Result<()> {
+    ensure!(
+        minutes_lacking == 0,
+        "this standby is not promoted, because the time of a shard of the primary is ahead of the others, as after a wrong clock. \
+         The standby lacks that shard's writes of up to {minutes_lacking} min: keep the primary running until `everstep standby \
+         status` shows no problem, or stop it and add --force --ignore-storage --fenced to lose them"
+    );
+    Ok(())
 }
 
 fn row(server: &Server) -> anyhow::Result<Standby> {
@@ -144,6 +169,9 @@ async fn claim_seal(server: &Arc<Server>, before: &Standby) -> anyhow::Result<Se
         {
             note_claim(server).await;
             return Ok(seal);
+        }
+        if Instant::now() >= deadline {
+            refuse_lead(minutes_lacking(server).await)?;
         }
         ensure!(
             Instant::now() < deadline,
@@ -229,12 +257,13 @@ async fn outwait_primary(server: &Arc<Server>, before: &Standby, seal: Seal) -> 
 async fn claim_by_force(server: &Server, row: &Standby) -> anyhow::Result<Seal> {
     let (backup, own) = (PrimaryBackup::open(row)?, own_claim(server)?);
     // The error of a read tells a bucket that is gone from one that is overloaded. That of a listing does not.
-    let recorded = read_progress(&backup.storage, &backup.primary).await?;
+    let recorded = backup.claims().progress_in_backup().await?;
     let before = if row.stage() == Stage::Promoted { row.promoted } else { i64::MAX };
     // Segments beyond `progress.json` are no sign of life either.
     let listed = listed_progress(&backup.storage, &backup.primary.uuid, &recorded);
     let (refused, listed) = tokio::join!(backup.refuse_rival(&own, before), listed);
-    let stored = Progress::of_all(&refused.and(listed)?);
+    let listed = refused.and(listed)?;
+    let stored = if listed.is_empty() { i64::MAX } else { Progress::of_all(&listed) };
     let number = backup.claims().take_next(ShardRow::decode(&row.shard_row)?.access.seal_number, &own).await?;
     note_claim(server).await;
     Ok(Seal { number, stored })
@@ -361,7 +390,7 @@ fn needs_resync(server: &Server, row: &Standby) -> bool {
 
 /// Ends the standby in every shard. The system shard goes last, because the nodes begin to work when it has ended.
 pub(super) async fn open_shards(server: &Arc<Server>, row: &Standby) -> anyhow::Result<()> {
-    let end = End { resync: needs_resync(server, row), may_lack_entries: row.may_lack_entries };
+    let end = End { resync: needs_resync(server, row), may_lack_entries: row.may_lack_entries, moment: row.reached };
     if end.resync {
         let note = server.switch_format_for_imports().await?;
         if !note.is_empty() {

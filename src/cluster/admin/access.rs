@@ -35,8 +35,11 @@ fn missing_op(server: &Server, shard: u32) -> Option<Kind> {
     let directory = &server.directory;
     let row = tables::shard_row(&directory.local(shard)?).ok().filter(|row| !row.access.is_retired)?;
     let (system, own) = (directory.access(), row.access);
-    if own.is_standby && server.is_recovered() && server.standby().is_some_and(|row| row.stage() == Stage::Promoted) {
-        let end = standby::Kind::End(End { resync: true, may_lack_entries: true });
+    if own.is_standby
+        && server.is_recovered()
+        && let Some(promoted) = server.standby().filter(|row| row.stage() == Stage::Promoted)
+    {
+        let end = standby::Kind::End(End { resync: true, may_lack_entries: true, moment: promoted.reached });
         return Some(Kind::Standby(standby::Op { kind: Some(end) }));
     }
     if own.seal_number < system.seal_number {

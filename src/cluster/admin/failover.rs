@@ -46,8 +46,16 @@ impl FailoverState {
         let (has_standby, rival) = (remembers_standby(directory)?, Note::Rival.read(directory)?.unwrap_or_default());
         let has_claimed = Note::Claimed.read(directory)?.is_some_and(|text| text == "true");
         let primary_has_lease = Note::PrimaryHasLease.read(directory)?.is_some_and(|text| text == "true");
+        let minutes_lacking = Note::MinutesLacking.read(directory)?.and_then(|text| text.parse().ok()).unwrap_or(0);
         Ok(Self {
-            fencing: FencingStatus { primary_has_lease, has_standby, has_claimed, rival, ..Default::default() },
+            fencing: FencingStatus {
+                minutes_lacking,
+                primary_has_lease,
+                has_standby,
+                has_claimed,
+                rival,
+                ..Default::default()
+            },
             has_promised_lease: has_standby && Note::Lease.read(directory)?.is_some(),
             ..Self::default()
         })
@@ -202,7 +210,7 @@ impl Server {
         }
     }
 
-    /// Publishes what this node has learned. A standby, a claim, a lease and a rival are remembered across restarts.
+    /// Publishes what this node has learned. A standby, a claim, a lease, a rival and lacking writes are remembered across restarts.
     pub async fn update_fencing(&self, change: impl FnOnce(&mut FencingStatus)) {
         let before = self.fencing();
         change(&mut self.failover.lock().fencing);
@@ -213,6 +221,7 @@ impl Server {
                 (Note::Claimed, known.has_claimed.to_string()),
                 (Note::PrimaryHasLease, known.primary_has_lease.to_string()),
                 (Note::Rival, known.rival.clone()),
+                (Note::MinutesLacking, known.minutes_lacking.to_string()),
             ]
         };
         let before = notes(&before);

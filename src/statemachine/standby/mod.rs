@@ -20,7 +20,7 @@ pub use proto::everstep::standby::v1::{
 use crate::op::{Done, answer};
 use crate::reject::Decided;
 use crate::tables::{self, Access, ShardRow};
-use crate::{Context, Effect, Reject, resync};
+use crate::{Context, Effect, Reject, Rule, resync};
 
 pub(crate) fn decide(ctx: &mut Context<'_, '_>, op: &Op) -> Decided<answer::Kind> {
     let stored = tables::standby(ctx.txn)?;
@@ -69,6 +69,9 @@ fn end(ctx: &mut Context<'_, '_>, op: End, row: Standby) -> Decided<Option<Stand
         Stage::Promoted => return Ok(Some(row)),
         Stage::Following if is_system => return refuse("the standby is not cut"),
         Stage::Following | Stage::Cut => {}
+    }
+    if ctx.has(Rule::PromotionKeepsTime) {
+        ctx.now = ctx.now.max(op.moment);
     }
     let primary = ShardRow::decode(&row.shard_row)?;
     ctx.shard.access = Access { slots: primary.access.slots, ..Access::default() };

@@ -140,10 +140,20 @@ fn a_standby_accepts_writes_only_after_its_end_and_then_no_replay() {
 }
 
 #[test]
+fn an_idle_shard_ends_at_the_moment_of_the_others() {
+    for (format, is_moved) in [(Format::V3, false), (Format::V4, true)] {
+        let mut pair = Pair::new(format, None);
+        let moment = pair.primary.now + 7200 * SECOND;
+        pair.at_standby(Kind::End(End { moment, ..End::default() }));
+        assert_eq!(tables::shard_row(&pair.standby).expect("readable").time == moment, is_moved);
+    }
+}
+
+#[test]
 fn only_an_end_that_may_lack_entries_counts_as_a_loss() {
     for may_lack_entries in [false, true] {
         let mut pair = Pair::new(Format::V3, None);
-        pair.at_standby(Kind::End(End { resync: false, may_lack_entries }));
+        pair.at_standby(Kind::End(End { may_lack_entries, ..End::default() }));
         let shard = tables::shard_row(&pair.standby).expect("readable");
         assert_eq!(shard.lost_at, if may_lack_entries { shard.time } else { 0 });
     }

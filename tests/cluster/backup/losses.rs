@@ -338,7 +338,7 @@ async fn damage_after_a_split_is_reported_and_keeps_the_earlier_backup_from_bein
 
     // New shards have no snapshots at first.
     let (storage, top) = duplicate(&site, "old-description");
-    remove(&top.join("2/snapshots"));
+    ["2/snapshots", "cluster.spare.json"].iter().for_each(|path| remove(&top.join(path)));
     for name in ["cluster.json", "progress.json"] {
         fs_err::copy(early.join(name), top.join(name)).expect("copied");
         for command in [&["verify"][..], &["restore", "--config", &site.write_config("restored").1]] {
@@ -346,9 +346,21 @@ async fn damage_after_a_split_is_reported_and_keeps_the_earlier_backup_from_bein
             assert!(!refused.is_ok && refused.text.contains("is from before a split"), "{name}: {refused:?}");
         }
     }
-    let (storage, top) = duplicate(&site, "spare");
-    fs_err::rename(top.join("cluster.spare.json"), top.join("cluster.json")).expect("there is a spare");
-    assert!(site.backup_in(&storage, &["verify"]).is_ok);
+    for name in ["cluster.json", "cluster.spare.json"] {
+        let (storage, top) = duplicate(&site, name);
+        fs_err::write(top.join(name), r#"{"format":1,"cluster_id":"by 0.2.0","data_shards":2}"#).expect("written");
+        let refused = site.backup_in(&storage, &["verify"]);
+        assert!(
+            !refused.is_ok && refused.text.contains(&format!("{name} is missing, damaged or outdated")),
+            "{refused:?}"
+        );
+        for command in
+            [&["restore", "--config", &site.write_config(&name.replace('.', "-")).1][..], &["create"], &["verify"]]
+        {
+            let printed = site.backup_in(&storage, command);
+            assert!(printed.is_ok, "{printed:?}");
+        }
+    }
 
     let losses: [fn(&Path); 2] = [|top| flip(&newest_file(top)), |top| flip(&last(&top.join("2/log")))];
     for (number, lose) in losses.into_iter().enumerate() {

@@ -231,6 +231,13 @@ fn a_promotion_needs_a_seal_that_still_holds() {
 }
 
 #[test]
+fn a_promotion_gives_up_writes_in_the_storage_only_when_told_to() {
+    for seed in ["908", "918", "928"] {
+        passes(&[seed], "faults");
+    }
+}
+
+#[test]
 fn a_restore_and_a_promotion_exclude_each_other() {
     passes(&["88"], "faults");
 }

@@ -1,18 +1,19 @@
-//! A promotion meets an outdated seal, its own earlier claim, or a restore.
+//! A promotion meets an outdated seal, its own earlier claim, a restore, or a backup whose latest writes it cannot apply.
 
 use std::time::Duration;
 
 use everstep_backup::RestoreOptions;
 use everstep_storage::identity;
-use proto::everstep::admin::v1::SealClusterRequest;
+use proto::everstep::admin::v1::{PromoteStandbyRequest, PromoteStandbyResponse, SealClusterRequest};
+use statemachine::testing::harness::START;
 use tokio::time::{sleep, timeout};
 
 use super::failover::{primary_uuid, promote, restore, slow_bucket, storage, writes};
 use crate::faults::{self, BucketFault, Fault};
-use crate::machines;
-use crate::operator::{admin, bring_up, eventually, seconds, within};
+use crate::operator::{admin, bring_up, eventually, seconds, status, within};
 use crate::site::Site;
 use crate::world::{self, OUTSIDE, require};
+use crate::{bucket, machines};
 
 /// Starts a primary, node 1, and its standby, node 101.
 async fn two_nodes(log_every: u64, has_lease: bool) -> (Site, Site) {
@@ -25,6 +26,51 @@ async fn two_nodes(log_every: u64, has_lease: bool) -> (Site, Site) {
 
 async fn seal() {
     within(30, admin(1).seal_cluster(SealClusterRequest::default())).await.expect("all works");
+}
+
+async fn promote_ignoring_the_storage() -> PromoteStandbyResponse {
+    let request = PromoteStandbyRequest { force: true, ignore_storage: true, ..Default::default() };
+    within(60, admin(101).promote_standby(request)).await.expect("nothing else refuses it")
+}
+
+/// The storage works, so the primary must find a claim there although `progress.json` is damaged or missing.
+pub async fn progress_is_lost(is_missing: bool) {
+    let (primary, standby) = two_nodes(1, false).await;
+    seconds(5).await;
+    let path = format!("{}/progress.json", primary_uuid().await);
+    faults::inject([Fault::Killed(1)]).await;
+    seconds(2).await;
+    match is_missing {
+        true => bucket::remove(&path).await,
+        false => storage().raw().write(&path, "{".into()).await.expect("the bucket works"),
+    }
+    require(promote(&standby, true).await.is_err(), "truth", || "the storage may have later writes".into());
+    require(promote_ignoring_the_storage().await.is_fenced, "safety", || "there is no claim".into());
+    faults::heal();
+    primary.start(1).await;
+    seconds(10).await;
+    require(!writes(&primary).await && writes(&standby).await, "safety", || "the wrong cluster writes".into());
+}
+
+/// The primary's clock is wrong between two copies of its log, and only its data shard has an entry meanwhile.
+pub async fn one_shard_is_ahead() {
+    let (primary, standby) = two_nodes(60, false).await;
+    faults::inject([Fault::Clock(1, 7200)]).await;
+    seconds(6).await;
+    let written = START + everstep_base::clock::nanos(world::now());
+    require(writes(&primary).await, "progress", || "a wrong clock stops the primary".into());
+    faults::heal();
+    seconds(130).await;
+    let is_reported = status(101).await.is_ok_and(|it| it.nodes[0].standby_error.contains("is ahead"));
+    require(is_reported, "truth", || "the standby looks current".into());
+    let is_refused = promote(&standby, true).await.is_err_and(|error| error.contains("is ahead"));
+    require(is_refused && writes(&primary).await, "safety", || "writes are given up, or the primary is sealed".into());
+
+    faults::inject([Fault::Killed(1), Fault::Killed(101), Fault::Bucket(101, BucketFault::Refuses)]).await;
+    standby.start(101).await;
+    seconds(10).await;
+    require(promote(&standby, true).await.is_err(), "safety", || "a restart has made the standby forget".into());
+    require(promote_ignoring_the_storage().await.moment < written, "truth", || "the moment is too late".into());
 }
 
 /// A sealed primary returns from an earlier image. Its standby has seen the seal, unless `progress.json` lacks it.
