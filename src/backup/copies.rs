@@ -283,7 +283,7 @@ impl Copies {
         }));
         logs.iter()
             .for_each(|log| progress[log.shard] = Progress { has_ended: !live.contains(&log.shard), ..log.progress() });
-        Progress::mark_ahead(&mut progress, clock::nanos(began.elapsed()));
+        Progress::mark_ahead(&mut progress, clock::nanos(began.elapsed()), self.source.splitting_shard());
         let object = Progress::encode(&self.source.uuid, &progress, self.source.members())?;
         self.storage.write_plain(&format!("{}/{PROGRESS}", self.source.uuid), object.into()).await?;
         for (objects, progress) in self.known().stored.shards.iter_mut().zip(progress) {

@@ -189,9 +189,11 @@ impl Progress {
         shards.iter().filter(|shard| !shard.has_ended).map(|shard| shard.until).min().unwrap_or_default()
     }
 
-    /// Marks the shards whose time is ahead, if reading all times has taken at most `reading` nanoseconds.
-    pub(super) fn mark_ahead(shards: &mut [Self], reading: i64) {
-        let limit = Self::of_all(shards).saturating_add(reading + TIMES_DIFFER_MAX);
+    /// Marks the shards whose time is ahead, if reading all times has taken at most `reading` nanoseconds. The time of a shard
+    /// that is `splitting` stands still, so it is no measure.
+    pub(super) fn mark_ahead(shards: &mut [Self], reading: i64, splitting: Option<usize>) {
+        let others = shards.iter().enumerate().filter(|(shard, _)| Some(*shard) != splitting).map(|(_, it)| *it);
+        let limit = Self::of_all(&Vec::from_iter(others)).saturating_add(reading + TIMES_DIFFER_MAX);
         shards.iter_mut().for_each(|shard| shard.is_ahead = !shard.has_ended && shard.until > limit);
     }
 
@@ -213,7 +215,7 @@ impl Progress {
         };
         let mut shards = contents.shards;
         if !has_checksum {
-            Self::mark_ahead(&mut shards, OLD_ROUND_MAX);
+            Self::mark_ahead(&mut shards, OLD_ROUND_MAX, None);
         }
         Decoded { contents: shards, has_checksum }
     }
@@ -425,14 +427,14 @@ mod tests {
 
     #[test]
     fn a_shard_is_ahead_only_by_more_than_the_copying_explains() {
-        let lead = |seconds: i64, has_ended| {
+        let lead = |seconds: i64, has_ended, splitting| {
             let mut shards = [1, seconds].map(|it| Progress { until: it * SECOND, ..Progress::default() });
             shards[0].has_ended = has_ended;
-            Progress::mark_ahead(&mut shards, 60 * SECOND);
+            Progress::mark_ahead(&mut shards, 60 * SECOND, splitting);
             Progress::lead(&shards)
         };
-        assert_eq!([lead(71, false), lead(72, true)], [None, None]);
-        assert_eq!(lead(72, false), Some(Lead { shard: 1, by: 71 * SECOND }));
+        assert_eq!([lead(71, false, None), lead(72, true, None), lead(72, false, Some(0))], [None; 3]);
+        assert_eq!(lead(72, false, None), Some(Lead { shard: 1, by: 71 * SECOND }));
 
         let shards = [1, 7].map(|it| Progress { until: it * MINUTE, ..Progress::default() });
         let of_0_3_0 = serde_json::json!({ "shards": shards, "hash": Progress::hash(&shards) }).to_string();

@@ -179,6 +179,10 @@ impl SourceCluster {
         status.planned_split.is_some() || !status.retired_shards.is_empty()
     }
 
+    pub(super) fn splitting_shard(&self) -> Option<usize> {
+        self.seen().status.planned_split.as_ref().map(|split| split.parent as usize)
+    }
+
     /// Returns a value that grows when a shard is split, and when a split shard is dropped.
     pub(super) fn progress_of_splits(&self) -> (usize, Reverse<usize>) {
         let status = &self.seen().status;

@@ -221,8 +221,11 @@ fn to_text(status: &ClusterStatusResponse) -> Option<String> {
     let standby = status.standby.as_ref()?;
     let (row, primary) = standby.row.as_ref().and_then(|row| Some((row, row.primary.as_ref()?)))?;
     let mut text = format!("Primary:  `{}` ({}), from {}\n", primary.cluster_id, primary.uuid, primary.storage);
-    let moment = format_time(row.reached);
+    let moment = format_time(failover::has_writes_until(status, row));
     text += &match row.stage() {
+        Stage::Following if failover::minutes_lacking(status) > 0 => {
+            format!("Follows:  has all writes only up to {moment}\n")
+        }
         Stage::Following => format!("Follows:  has the writes up to {moment}, {:.1} s ago\n", standby.lag as f64 / 1e9),
         Stage::Cut => format!("Promoted: in progress, with the writes up to {moment}\n"),
         Stage::Promoted => format!("Promoted: at {}, with the writes up to {moment}\n", format_time(row.promoted)),
@@ -251,7 +254,7 @@ pub(super) fn to_json(status: &ClusterStatusResponse) -> Value {
     let primary = row.primary.clone().unwrap_or_default();
     json!({
         "primary": { "cluster_id": primary.cluster_id, "uuid": primary.uuid, "storage": primary.storage },
-        "moment": format_time(row.reached),
+        "moment": format_time(failover::has_writes_until(status, row)),
         "lag_seconds": standby.lag as f64 / 1e9,
         "primary_sealed": standby.is_primary_sealed,
         "primary_has_lease": has_lease(status),

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use everstep_base::simulation::{self, Safeguard};
-use everstep_cluster::failover::{known_claims, standby_error};
+use everstep_cluster::failover::{has_writes_until, known_claims, minutes_lacking, standby_error};
 use everstep_cluster::{ReadOnly, SYSTEM_SHARD, Server, Target};
 use everstep_objectstore::Inconclusive;
 use futures::future::try_join_all;
@@ -18,7 +18,6 @@ use statemachine::Rule;
 use statemachine::op::SealShard;
 use statemachine::standby::{Cut, End, Fenced, Kind, Primary, Stage, Standby};
 use statemachine::tables::ShardRow;
-use statemachine::time::MINUTE;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::claims::{Claim, Claims, Succeeded};
@@ -106,7 +105,7 @@ pub(super) async fn promote(
         }
         is_complete = claimed.is_some_and(|seal| !force || seal.holds(server));
         if !is_complete && !is_hasty {
-            refuse_lead(minutes_lacking(server).await)?;
+            refuse_lead(minutes_lacking(&server.status().await))?;
         }
         ensure!(
             has_lease_ended || is_complete || !request.requires_fence,
@@ -121,16 +120,9 @@ pub(super) async fn promote(
     // A primary finds the claim in any format, but it needs a format with seals to act on it.
     let is_fenced = row.is_fenced && ShardRow::decode(&row.shard_row)?.format.has(Rule::Standby);
     open_shards(server, &row).await?;
-    let lacking = if is_complete { 0 } else { minutes_lacking(server).await };
-    let moment = row.reached.saturating_sub(lacking.saturating_mul(MINUTE));
+    let moment = if is_complete { row.reached } else { has_writes_until(&server.status().await, &row) };
     tracing::warn!(moment = format_time(moment), is_complete, "the standby is promoted, and accepts writes");
     Ok(PromoteStandbyResponse { moment, is_complete, is_fenced, is_resynced, has_lease_ended })
-}
-
-/// Returns for how long before the standby's moment it may lack the writes of a shard whose time is ahead.
-async fn minutes_lacking(server: &Arc<Server>) -> i64 {
-    let known = server.status().await.nodes.into_iter().filter_map(|node| node.fencing);
-    known.map(|fencing| fencing.minutes_lacking).max().unwrap_or_default()
 }
 
 fn refuse_lead(minutes_lacking: i64) -> anyhow::Result<()> {
@@ -171,7 +163,7 @@ async fn claim_seal(server: &Arc<Server>, before: &Standby) -> anyhow::Result<Se
             return Ok(seal);
         }
         if Instant::now() >= deadline {
-            refuse_lead(minutes_lacking(server).await)?;
+            refuse_lead(minutes_lacking(&server.status().await))?;
         }
         ensure!(
             Instant::now() < deadline,

@@ -18,6 +18,7 @@ use statemachine::op::SealShard;
 use statemachine::op::op::Kind;
 use statemachine::standby::{Stage, Standby};
 use statemachine::tables::{self, ShardRow};
+use statemachine::time::MINUTE;
 use statemachine::{Fault, Kv, Rule};
 use tokio::time::Instant;
 use tonic::Status;
@@ -282,6 +283,16 @@ pub(crate) fn primary_seal_number(rows: &dyn Kv) -> Result<Option<u32>, Fault> {
 /// Returns the standby's status, unless the cluster is no standby or has been promoted.
 pub fn following(status: &ClusterStatusResponse) -> Option<&StandbyStatus> {
     status.standby.as_ref().filter(|standby| standby.row.as_ref().is_some_and(|row| row.stage() != Stage::Promoted))
+}
+
+/// Returns for how long before the standby's moment it may lack the writes of a shard whose time is ahead.
+pub fn minutes_lacking(status: &ClusterStatusResponse) -> i64 {
+    status.nodes.iter().flat_map(|node| &node.fencing).map(|known| known.minutes_lacking).max().unwrap_or_default()
+}
+
+/// Returns the moment up to which a standby has all of its primary's writes.
+pub fn has_writes_until(status: &ClusterStatusResponse, row: &Standby) -> i64 {
+    row.reached.saturating_sub(minutes_lacking(status).saturating_mul(MINUTE))
 }
 
 /// Returns what the nodes of a standby have last read about the claims on their primary.
