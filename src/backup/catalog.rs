@@ -8,6 +8,7 @@ use std::cmp::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
+use bytes::Bytes;
 use everstep_base::boxed;
 use everstep_cluster::uuid_of;
 use everstep_objectstore::{Damaged, KeyError};
@@ -36,6 +37,7 @@ pub struct StoredCluster {
     /// The stored objects, indexed by shard number. Empty if `cluster.json` is missing or damaged.
     pub(super) shards: Vec<ShardObjects>,
     pub(super) records_gaps: bool,
+    pub(super) needs_checksum: bool,
     /// The number of data shards before any split.
     pub(super) first_shards: u32,
     pub(super) splits: Vec<Split>,
@@ -81,7 +83,7 @@ impl StoredCluster {
         Decoded { contents: progress, has_checksum }: Decoded<Vec<Progress>>,
     ) -> anyhow::Result<Self> {
         let first_shards = description.first_shards();
-        let Description { cluster_id, data_shards, records_gaps, splits, .. } = description;
+        let Description { cluster_id, data_shards, records_gaps, needs_checksum, splits, .. } = description;
         let mut shards = Vec::new();
         for shard in 0..=data_shards as usize {
             let objects = list_shard(storage, uuid, shard).await?;
@@ -93,6 +95,7 @@ impl StoredCluster {
             cluster_id,
             shards,
             records_gaps,
+            needs_checksum,
             first_shards,
             splits,
             lacks_splits,
@@ -230,7 +233,7 @@ async fn read_description(
     uuid: &str,
 ) -> anyhow::Result<Option<(Decoded<Description>, Option<&'static str>)>> {
     let read = async |name| {
-        let object = storage.read_plain(&format!("{uuid}/{name}")).await?;
+        let object = storage.raw().read(&format!("{uuid}/{name}")).await?;
         anyhow::Ok(Description::decode(uuid, &object.unwrap_or_default()))
     };
     let (main, spare) = tokio::try_join!(read(CLUSTER), read(SPARE))?;
@@ -260,7 +263,16 @@ fn check_format(storage: &Storage, uuid: &str, description: &Description) -> any
 
 /// Must come before other reads, because `progress.json` is written after the objects that it refers to.
 pub(super) async fn read_progress(storage: &Storage, uuid: &str) -> anyhow::Result<Decoded<Vec<Progress>>> {
-    Ok(Progress::decode(uuid, &storage.read_plain(&format!("{uuid}/{PROGRESS}")).await?.unwrap_or_default()))
+    storage.check_keys().await?;
+    Ok(Progress::decode(uuid, &progress_object(storage, uuid).await?.unwrap_or_default()))
+}
+
+/// Reads `progress.json`, which needs no key. A file that lacks a required checksum reads as empty, like a damaged one.
+pub(super) async fn progress_object(storage: &Storage, uuid: &str) -> anyhow::Result<Option<Bytes>> {
+    let Some(object) = storage.raw().read(&format!("{uuid}/{PROGRESS}")).await? else { return Ok(None) };
+    let is_foreign = !Progress::decode(uuid, &object).has_checksum
+        && read_description(storage, uuid).await?.is_some_and(|(file, _)| file.contents.needs_checksum);
+    Ok(Some(if is_foreign { Bytes::new() } else { object }))
 }
 
 async fn list_shard(storage: &Storage, uuid: &str, shard: usize) -> anyhow::Result<ShardObjects> {

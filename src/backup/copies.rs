@@ -20,8 +20,7 @@ use tokio::time::Instant;
 use super::checks::FileChecks;
 use super::log_copy::LogCopy;
 use super::objects::{
-    CLUSTER, Description, ENCRYPTED_FORMAT, Missing, PROGRESS, Progress, SPARE, ShardObjects, TIMES_DIFFER_MAX,
-    in_cluster,
+    CLUSTER, Description, ENCRYPTED_FORMAT, Missing, PROGRESS, Progress, SPARE, ShardObjects, in_cluster,
 };
 use super::source::SourceCluster;
 use super::{Source, Storage, StoredCluster, checksum};
@@ -33,6 +32,8 @@ const ATTEMPTS_MAX: usize = 3;
 /// A copy that a split interrupts is repeated for so long after the split's latest step, at this interval.
 const SPLIT_TIMEOUT: Duration = Duration::from_secs(5);
 const SPLIT_RETRY_DELAY: Duration = Duration::from_millis(200);
+/// Longest wait for a shard's time to catch up with the other shards.
+const CATCH_UP_MAX: i64 = 10 * SECOND;
 
 /// Log entries that a backup will never get, because every node purged them before they were copied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -303,10 +304,7 @@ impl Copies {
     async fn reach(&self, log: &mut LogCopy, moment: i64) -> anyhow::Result<()> {
         while let behind @ 1.. = moment.saturating_sub(log.progress().until) {
             let seconds = behind / SECOND;
-            ensure!(
-                behind <= TIMES_DIFFER_MAX,
-                "its time is {seconds} s behind another shard's: check the nodes' clocks"
-            );
+            ensure!(behind <= CATCH_UP_MAX, "its time is {seconds} s behind another shard's: check the nodes' clocks");
             tokio::time::sleep(Duration::from_nanos(behind.unsigned_abs())).await;
             let before = log.progress().until;
             log.fetch(self).await?;
@@ -336,6 +334,7 @@ impl Copies {
 
     pub(super) async fn describe(&self, description: &Description) -> anyhow::Result<()> {
         let mut description = description.clone();
+        description.needs_checksum = self.known().stored.needs_checksum;
         if !self.storage.keys().is_empty() {
             description.format = ENCRYPTED_FORMAT;
         }

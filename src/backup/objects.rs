@@ -20,9 +20,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use proto::Message;
 use proto::everstep::peer::v1::{SnapshotFile, SnapshotManifest};
 use serde::{Deserialize, Serialize};
+use statemachine::outbox::CLOCKS_DIFFER_MAX;
 use statemachine::split::layout;
 use statemachine::state::Split;
-use statemachine::time::{MINUTE, SECOND};
+use statemachine::time::MINUTE;
 
 use super::checksum::{self, Decoded};
 use super::problem::Lead;
@@ -38,8 +39,8 @@ const FORMAT: u32 = 2;
 pub(super) const ENCRYPTED_FORMAT: u32 = 3;
 /// Largest data shard count that is accepted in `cluster.json`.
 const SHARDS_MAX: u32 = 4096;
-/// How far the times of two shards may differ at one instant.
-pub(super) const TIMES_DIFFER_MAX: i64 = 10 * SECOND;
+/// How far the times of two shards may differ at one instant. Each leader's clock may differ from the majority's.
+const TIMES_DIFFER_MAX: i64 = 2 * CLOCKS_DIFFER_MAX;
 /// Version 0.3.0 marks no shard as ahead, and its rounds of copying are assumed to take at most this long.
 const OLD_ROUND_MAX: i64 = 5 * MINUTE;
 
@@ -57,6 +58,9 @@ pub(super) struct Description {
     /// True if purged entries are always recorded in `gaps/`, so that any other missing entry means a lost object.
     #[serde(default)]
     pub(super) records_gaps: bool,
+    /// True once no node can write a `progress.json` without a checksum, so that such a file is another cluster's.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) needs_checksum: bool,
     #[serde(default, skip_serializing_if = "Vec::is_empty", with = "hashed_splits")]
     pub(super) splits: Vec<Split>,
 }
@@ -70,6 +74,7 @@ impl Description {
             data_shards: children.fold(first_shards, u32::max),
             first_shards: (!splits.is_empty()).then_some(first_shards),
             records_gaps: true,
+            needs_checksum: false,
             splits,
         }
     }
@@ -382,6 +387,8 @@ impl ShardObjects {
 
 #[cfg(test)]
 mod tests {
+    use statemachine::time::SECOND;
+
     use super::*;
 
     #[test]
@@ -433,8 +440,8 @@ mod tests {
             Progress::mark_ahead(&mut shards, 60 * SECOND, splitting);
             Progress::lead(&shards)
         };
-        assert_eq!([lead(71, false, None), lead(72, true, None), lead(72, false, Some(0))], [None; 3]);
-        assert_eq!(lead(72, false, None), Some(Lead { shard: 1, by: 71 * SECOND }));
+        assert_eq!([lead(63, false, None), lead(64, true, None), lead(64, false, Some(0))], [None; 3]);
+        assert_eq!(lead(64, false, None), Some(Lead { shard: 1, by: 63 * SECOND }));
 
         let shards = [1, 7].map(|it| Progress { until: it * MINUTE, ..Progress::default() });
         let of_0_3_0 = serde_json::json!({ "shards": shards, "hash": Progress::hash(&shards) }).to_string();

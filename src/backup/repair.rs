@@ -23,8 +23,12 @@ impl Copies {
         let (uuid, description) = (&self.source.uuid, self.source.description());
         self.known().unlisted = Some(Vec::new());
         let listed = async {
+            // Another cluster's description may lack a checksum, and its shards would stay in the catalog.
+            let fits = |stored: &StoredCluster| {
+                stored.description_has_checksum || stored.shards.len() <= description.data_shards as usize + 1
+            };
             match StoredCluster::read(&self.storage, uuid).await? {
-                stored if !stored.shards.is_empty() => {
+                stored if !stored.shards.is_empty() && fits(&stored) => {
                     anyhow::Ok((stored.description_has_checksum && stored.lost_copy.is_none(), stored))
                 }
                 _ => Ok((false, StoredCluster::read_as(&self.storage, uuid, description).await?)),
@@ -39,6 +43,10 @@ impl Copies {
             // A round may have recorded a split during the listing.
             if before.splits.len() > known.stored.splits.len() {
                 (known.stored.splits, is_described) = (before.splits, false);
+            }
+            // The progress of an old version counts until a round has replaced it.
+            if !known.stored.needs_checksum && known.stored.progress_has_checksum && self.source.writes_checksums() {
+                (known.stored.needs_checksum, is_described) = (true, false);
             }
             let shards = known.stored.shards.len();
             known.grow(shards, &mut logs);

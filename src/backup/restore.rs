@@ -52,6 +52,10 @@ pub struct Restored {
     pub moment: i64,
     /// Without a chosen moment: how far some shards were copied after `progress.json` was written.
     pub unrecorded_until: Option<i64>,
+    /// A shard's latest changes are left out, because its time is ahead.
+    pub ahead: Option<Problem>,
+    /// The latest moment was taken from a file without a checksum.
+    pub is_moment_unchecked: bool,
     /// Name of the original cluster.
     pub cluster_id: String,
     pub uuid: String,
@@ -140,6 +144,8 @@ pub async fn restore(storage: &Storage, options: RestoreOptions<'_>, config: &Co
     Ok(Restored {
         moment,
         unrecorded_until: cluster.unrecorded_until().filter(|until| options.moment.is_none() && *until > moment),
+        ahead: cluster.shard_ahead(),
+        is_moment_unchecked: options.moment.is_none() && !cluster.progress_has_checksum,
         cluster_id: cluster.cluster_id,
         uuid: cluster.uuid,
         damaged,

@@ -150,6 +150,11 @@ impl SourceCluster {
         Description::new(status.cluster_id.clone(), splits::first_shards(status), status.splits.clone())
     }
 
+    /// Returns whether the cluster's data format rules out nodes of a version before 0.4.0.
+    pub(super) fn writes_checksums(&self) -> bool {
+        self.seen().status.format >= Rule::CheckedSnapshots.since().number()
+    }
+
     pub(super) fn members(&self) -> Members {
         self.seen().status.nodes.iter().map(|node| (node.node_id, node.peer_address.clone())).collect()
     }

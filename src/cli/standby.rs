@@ -8,12 +8,14 @@ use std::time::Duration;
 use anyhow::Context;
 use clap::Subcommand;
 use everstep_backup::{self as backup, RestoreOptions, Storage, format_time};
+use everstep_base::clock;
 use everstep_base::config::{Config, duration};
 use everstep_base::output::Output;
 use everstep_cluster::{ReadOnly, failover};
 use proto::everstep::admin::v1::{ClusterStatusResponse, PromoteStandbyRequest, PromoteStandbyResponse};
 use serde_json::{Value, json};
 use statemachine::standby::Stage;
+use statemachine::time::SECOND;
 
 use super::backup::{Stored, with_progress};
 use super::cluster::UNHEALTHY;
@@ -178,13 +180,16 @@ impl Promote {
             .await;
         let PromoteStandbyResponse { moment, is_complete, is_fenced, is_resynced, has_lease_ended } =
             promoted.map_err(refusal)?.into_inner();
-        let moment = format_time(moment);
+        let (is_ahead, moment) = (moment > clock::now() + SECOND, format_time(moment));
         let mut text = match is_complete {
             true => "The standby is promoted, and has all writes of the primary.\n".to_owned(),
             false => {
                 format!("The standby is promoted. What the primary has acknowledged after {moment} may be LOST.\n")
             }
         };
+        if is_ahead && !is_complete {
+            text += "That moment is in the primary's time, which is ahead of this machine's clock, so it has already passed.\n";
+        }
         if is_resynced {
             text += "Some shards have later writes than others; open workflows ask again for what they wait for.\n";
         }

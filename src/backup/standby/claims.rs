@@ -19,6 +19,7 @@ use proto::everstep::admin::v1::Survey;
 use statemachine::access::RECOVERED;
 use statemachine::time::SECOND;
 
+use crate::catalog::progress_object;
 use crate::objects::{CLUSTER, Description, Members, PROGRESS, Progress, members_after};
 use crate::{Storage, format_time};
 
@@ -195,7 +196,7 @@ impl Claims<'_> {
 
     /// Returns the moment up to which a cluster has copied all its shards, or 0.
     async fn copied_until(&self, uuid: &str) -> anyhow::Result<i64> {
-        let object = self.storage.raw().read(&format!("{uuid}/{PROGRESS}")).await?;
+        let object = progress_object(self.storage, uuid).await?;
         Ok(Progress::of_all(&Progress::decode(uuid, &object.unwrap_or_default()).contents))
     }
 
@@ -249,7 +250,7 @@ impl Claims<'_> {
     /// Returns the primary's progress, which is empty if only `progress.json` is lost. Fails if its backup is not there.
     pub(super) async fn progress_in_backup(&self) -> anyhow::Result<Vec<Progress>> {
         let (raw, primary) = (self.storage.raw(), self.primary);
-        let object = raw.read(&format!("{primary}/{PROGRESS}")).await?;
+        let object = progress_object(self.storage, primary).await?;
         let has_snapshots =
             async || raw.list(&format!("{primary}/{SYSTEM_SHARD}/snapshots")).await.is_ok_and(|it| !it.is_empty());
         ensure!(object.is_some() || has_snapshots().await, "{}/{primary}/{PROGRESS} is missing", self.storage);
@@ -324,12 +325,12 @@ pub async fn later_members(location: &str, own: &Survey, plan: &RecoveryPlan) ->
 }
 
 async fn members_since(storage: &Storage, uuid: &str, index: u64) -> anyhow::Result<Members> {
-    let read = async |name| anyhow::Ok(storage.raw().read(&format!("{uuid}/{name}")).await?.unwrap_or_default());
-    if let Some(members) = members_after(uuid, &read(PROGRESS).await?, index) {
+    if let Some(members) = members_after(uuid, &progress_object(storage, uuid).await?.unwrap_or_default(), index) {
         return Ok(members);
     }
     // Version 0.2.0 writes no `progress.json`.
-    if Description::decode(uuid, &read(CLUSTER).await?).is_some_and(|file| !file.contents.records_gaps) {
+    let description = storage.raw().read(&format!("{uuid}/{CLUSTER}")).await?.unwrap_or_default();
+    if Description::decode(uuid, &description).is_some_and(|file| !file.contents.records_gaps) {
         return Ok(Members::new());
     }
     // An operator may go on without the members, but not beside a rival.

@@ -130,7 +130,8 @@ fn refuse_lead(minutes_lacking: i64) -> anyhow::Result<()> {
         minutes_lacking == 0,
         "this standby is not promoted, because the time of a shard of the primary is ahead of the others, as after a wrong clock. \
          The standby lacks that shard's writes of up to {minutes_lacking} min: keep the primary running until `everstep standby \
-         status` shows no problem, or stop it and add --force --ignore-storage --fenced to lose them"
+         status` shows no problem, or stop it and add --force --ignore-storage --fenced to lose them. If you have sealed the primary, \
+         `everstep cluster unseal` lets it work meanwhile"
     );
     Ok(())
 }
@@ -238,6 +239,8 @@ async fn outwait_primary(server: &Arc<Server>, before: &Standby, seal: Seal) -> 
         if seal.holds(server) || row(server)?.reached == reached {
             return Ok(has_lease);
         }
+        // The seal of a shard that is ahead cannot be replayed yet.
+        refuse_lead(minutes_lacking(&server.status().await))?;
     }
     bail!(
         "the primary still runs, and has not sealed itself: seal or stop it. Does it use a copy of the storage, or a data \

@@ -390,13 +390,7 @@ impl Restore {
         if self.spread {
             text += SPREAD;
         }
-        if let Some(until) = restored.unrecorded_until {
-            eprintln!(
-                "warning: some shards have later changes, up to {}, which cannot be restored without the others: a copy was \
-                 interrupted or is under way, or progress.json is outdated",
-                format_time(until)
-            );
-        }
+        report::restore_warnings(&restored).iter().for_each(|warning| eprintln!("{warning}"));
         if let Err(error) = &restored.recorded {
             eprintln!(
                 "warning: the standbys of this cluster cannot be told of the restore, so promote none of them: {error:#}"

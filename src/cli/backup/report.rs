@@ -1,7 +1,12 @@
 //! Describes backups, as text and as JSON.
 
-use everstep_backup::{Problem, Rehearsal, StoredCluster, TimeRange, Verified, describe_successor, format_time};
+use everstep_backup::{
+    Problem, Rehearsal, Restored, StoredCluster, TimeRange, Verified, describe_successor, format_time,
+};
 use serde_json::{Value, json};
+
+const UNCHECKED_MOMENT: &str =
+    "not checked: whether the latest moment is this cluster's; versions before 0.4.0 do not record that";
 
 type Rehearsed = anyhow::Result<Vec<Rehearsal>>;
 
@@ -29,6 +34,19 @@ pub(super) fn warnings(cluster: &StoredCluster) -> Option<String> {
         (None, None) => "cannot be restored: no copy is complete".into(),
     };
     Some(format!("{} {what}; see `everstep backup verify`", cluster.name()))
+}
+
+/// Returns what a restore has left out, or could not check.
+pub(super) fn restore_warnings(restored: &Restored) -> Vec<String> {
+    let unrecorded = restored.unrecorded_until.map(|until| {
+        format!(
+            "warning: some shards have later changes, up to {}, which cannot be restored without the others: a copy was \
+             interrupted or is under way, or progress.json is outdated",
+            format_time(until)
+        )
+    });
+    let ahead = restored.ahead.as_ref().map(|problem| format!("warning: {problem}"));
+    [unrecorded, ahead, restored.is_moment_unchecked.then(|| UNCHECKED_MOMENT.into())].into_iter().flatten().collect()
 }
 
 pub(super) fn to_json(cluster: &StoredCluster) -> Value {
@@ -71,8 +89,7 @@ pub(super) fn verified_text(verified: &Verified, rehearsed: Option<&Rehearsed>) 
     text += &lines("gap", &cluster.gaps());
     text.extend(problems.iter().map(|problem| format!("  LOST: {problem}\n")));
     if !cluster.progress_has_checksum && problems.is_empty() {
-        text +=
-            "  not checked: whether the latest moment is this cluster's; versions before 0.4.0 do not record that\n";
+        text += &format!("  {UNCHECKED_MOMENT}\n");
     }
     if let Some(successor) = &verified.successor {
         text += &format!("  note: {}\n", describe_successor(successor));

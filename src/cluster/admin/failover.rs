@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use everstep_base::boxed;
+use everstep_base::{boxed, clock};
 use everstep_storage::StoreError;
 use everstep_storage::identity::Note;
 use futures::future::{join_all, try_join_all};
@@ -40,6 +40,8 @@ pub(crate) struct FailoverState {
     standby_error: String,
     /// When this node, as a standby's leader, last had applied all that it found in the storage.
     caught_up: Option<Instant>,
+    /// The moment that this standby has reached, and when this node has first seen it.
+    reached: Option<(i64, Instant)>,
 }
 
 impl FailoverState {
@@ -60,6 +62,13 @@ impl FailoverState {
             has_promised_lease: has_standby && Note::Lease.read(directory)?.is_some(),
             ..Self::default()
         })
+    }
+
+    /// Returns the age of a standby's moment. The clock cannot tell that if the primary's time is ahead.
+    fn age_of(&mut self, moment: i64) -> i64 {
+        self.reached.take_if(|(known, _)| *known != moment);
+        let (_, seen) = self.reached.get_or_insert_with(|| (moment, Instant::now()));
+        crate::now().saturating_sub(moment).max(clock::nanos(seen.elapsed()))
     }
 
     pub(crate) fn needs_lease(&self, wants_lease: bool) -> bool {
@@ -150,7 +159,7 @@ impl Server {
 
     pub(crate) fn standby_status(&self) -> Option<StandbyStatus> {
         let row = self.standby()?;
-        let lag = if row.stage() == Stage::Promoted { 0 } else { crate::now().saturating_sub(row.reached).max(0) };
+        let lag = if row.stage() == Stage::Promoted { 0 } else { self.failover.lock().age_of(row.reached) };
         Some(StandbyStatus { row: Some(row), is_primary_sealed: self.primary_seal().is_some(), lag })
     }
 
@@ -292,7 +301,9 @@ pub fn minutes_lacking(status: &ClusterStatusResponse) -> i64 {
 
 /// Returns the moment up to which a standby has all of its primary's writes.
 pub fn has_writes_until(status: &ClusterStatusResponse, row: &Standby) -> i64 {
-    row.reached.saturating_sub(minutes_lacking(status).saturating_mul(MINUTE))
+    let has_switched_as_planned = row.stage() != Stage::Following && !row.may_lack_entries;
+    let minutes = if has_switched_as_planned { 0 } else { minutes_lacking(status) };
+    row.reached.saturating_sub(minutes.saturating_mul(MINUTE))
 }
 
 /// Returns what the nodes of a standby have last read about the claims on their primary.

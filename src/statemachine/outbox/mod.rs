@@ -24,7 +24,7 @@ use crate::reject::{Decided, Stop, code};
 use crate::{Context, Effect, Fault, Format, Reject, Rule, child, external, quarantine, schedule, state, tables};
 
 /// Maximum time in nanoseconds by which the clocks of two leaders may differ without being corrected.
-pub(crate) const CLOCKS_DIFFER_MAX: i64 = 1_000_000_000;
+pub const CLOCKS_DIFFER_MAX: i64 = 1_000_000_000;
 
 /// Maximum number of inbox rows that one delivery removes.
 const RECORDS_REPLACED_MAX: usize = 1024;

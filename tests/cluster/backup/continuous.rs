@@ -88,6 +88,17 @@ async fn a_shard_whose_time_is_ahead_is_reported_until_the_others_have_caught_up
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_description_of_a_larger_cluster_leaves_no_shards_behind() {
+    let site = site(|_| {}).await;
+    let path = entries(&site.storage())[0].join("cluster.json");
+    fs_err::write(&path, r#"{"format":1,"cluster_id":"other","data_shards":3,"records_gaps":true}"#).expect("written");
+    until("it is replaced", || fs_err::read_to_string(&path).is_ok_and(|text| text.contains("checksum"))).await;
+    until_current(&site).await;
+    assert_eq!(stored(&site).await.problems(), []);
+    site.node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_idle_cluster_adds_no_objects_and_stays_restorable() {
     let site = site(|config| config.backup.snapshot_every = Duration::from_secs(1)).await;
     let mut before = Vec::new();

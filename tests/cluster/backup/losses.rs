@@ -228,6 +228,14 @@ async fn the_files_of_another_cluster_are_found_even_without_a_checksum() {
         );
     }
 
+    let (storage, top) = duplicate(&site, "of-0.3.0");
+    let mut old: serde_json::Value =
+        serde_json::from_slice(&fs_err::read(of_other.join("progress.json")).expect("read")).expect("JSON");
+    old.as_object_mut().and_then(|fields| fields.remove("checksum")).expect("it has one");
+    fs_err::write(top.join("progress.json"), old.to_string()).expect("written");
+    let refused = site.backup_in(&storage, &["verify"]);
+    assert!(!refused.is_ok && refused.text.contains("progress.json is missing, damaged or another"), "{refused:?}");
+
     let description = entries(&site.storage())[0].join("cluster.json");
     let write_as_0_3_0 = |name: &str| {
         let json = serde_json::json!({ "format": 1, "cluster_id": name, "data_shards": 3, "records_gaps": true });

@@ -238,6 +238,11 @@ fn a_promotion_gives_up_writes_in_the_storage_only_when_told_to() {
 }
 
 #[test]
+fn a_standby_falls_behind_a_lost_primary_whose_time_was_ahead() {
+    passes(&["998"], "promotions");
+}
+
+#[test]
 fn a_restore_and_a_promotion_exclude_each_other() {
     passes(&["88"], "faults");
 }

@@ -6,6 +6,7 @@ use everstep_backup::RestoreOptions;
 use everstep_storage::identity;
 use proto::everstep::admin::v1::{PromoteStandbyRequest, PromoteStandbyResponse, SealClusterRequest};
 use statemachine::testing::harness::START;
+use statemachine::time::SECOND;
 use tokio::time::{sleep, timeout};
 
 use super::failover::{primary_uuid, promote, restore, slow_bucket, storage, writes};
@@ -71,6 +72,18 @@ pub async fn one_shard_is_ahead() {
     seconds(10).await;
     require(promote(&standby, true).await.is_err(), "safety", || "a restart has made the standby forget".into());
     require(promote_ignoring_the_storage().await.moment < written, "truth", || "the moment is too late".into());
+}
+
+/// The standby's moment is in the future when the primary is lost.
+pub async fn all_shards_are_ahead() {
+    let (_, standby) = two_nodes(1, false).await;
+    faults::inject([Fault::Clock(1, 7200)]).await;
+    seconds(10).await;
+    faults::inject([Fault::Killed(1)]).await;
+    seconds(60).await;
+    let lag = status(101).await.ok().and_then(|it| it.standby).map_or(0, |it| it.lag);
+    require(lag > 45 * SECOND, "truth", || format!("the standby's lag is {lag} ns"));
+    eventually(0, "progress", async || promote(&standby, true).await).await;
 }
 
 /// A sealed primary returns from an earlier image. Its standby has seen the seal, unless `progress.json` lacks it.

@@ -92,8 +92,15 @@ pub async fn of_seed(seed: u64) {
         7 if seed % 100 == 87 => lost_disks::last_write_forgotten(Fault::Killed).await,
         7 if seed % 100 == 77 => lost_disks::killed_with_whole_disks().await,
         7 => lost_disks::set_back().await,
+        _ => of_standbys(seed).await,
+    }
+}
+
+async fn of_standbys(seed: u64) {
+    match seed % 10 {
         8 if seed % 1000 == 908 || seed % 1000 == 918 => claims::progress_is_lost(seed % 1000 == 918).await,
         8 if seed % 1000 == 928 => claims::one_shard_is_ahead().await,
+        8 if seed % 1000 == 998 => claims::all_shards_are_ahead().await,
         8 if seed % 100 == 38 => claims::unsealed_during_a_promotion().await,
         8 if seed % 100 == 48 => failover::lease_switched_off().await,
         8 if seed % 100 == 58 => claims::sealed_primary_set_back(true).await,
