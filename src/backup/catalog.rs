@@ -155,8 +155,10 @@ impl StoredCluster {
         let mut problems = if self.shards.is_empty() { vec![Problem::NoDescription] } else { Vec::new() };
         problems.extend(self.lacks_splits.then_some(Problem::OldDescription));
         let needs_progress = self.records_gaps || self.shards.iter().any(|objects| !objects.expected.is_empty());
-        if needs_progress && self.shards_at(i64::MIN).into_iter().any(|shard| self.shards[shard].progress.is_none()) {
-            problems.push(Problem::NoProgress);
+        match self.shards_at(i64::MIN).into_iter().find(|shard| self.shards[*shard].progress.is_none()) {
+            Some(0) if needs_progress => problems.push(Problem::NoProgress),
+            Some(shard @ 1..) => problems.push(Problem::TooManyShards { recorded: shard - 1 }),
+            _ => {}
         }
         let live = self.live_shards();
         for (shard, objects) in self.shards.iter().enumerate() {
@@ -228,7 +230,7 @@ impl StoredCluster {
 }
 
 /// Returns the better of `cluster.json` and its spare, and the other's name if that should be the same and is not.
-async fn read_description(
+pub(super) async fn read_description(
     storage: &Storage,
     uuid: &str,
 ) -> anyhow::Result<Option<(Decoded<Description>, Option<&'static str>)>> {
@@ -237,8 +239,9 @@ async fn read_description(
         anyhow::Ok(Description::decode(uuid, &object.unwrap_or_default()))
     };
     let (main, spare) = tokio::try_join!(read(CLUSTER), read(SPARE))?;
-    let rank =
-        |file: &Option<Decoded<Description>>| file.as_ref().map(|it| (it.has_checksum, it.contents.splits.len()));
+    let rank = |file: &Option<Decoded<Description>>| {
+        file.as_ref().map(|it| (it.has_checksum, it.contents.splits.len(), it.contents.needs_checksum))
+    };
     Ok(match rank(&main).cmp(&rank(&spare)) {
         Ordering::Less => spare.map(|file| (file, Some(CLUSTER))),
         Ordering::Equal => main.map(|file| (file, None)),
@@ -408,6 +411,14 @@ mod tests {
         assert_eq!(cluster.problems(), []);
         cluster.shards[0].snapshots.pop_last();
         assert_eq!(cluster.problems(), [Problem::NoSnapshotAfterGap]);
+    }
+
+    #[test]
+    fn a_description_with_more_shards_than_the_progress_is_named() {
+        let mut shards = vec![ShardObjects::example(&[(1, MS)], &[(2, 9, 2 * MS)]); 3];
+        shards[..2].iter_mut().for_each(|shard| shard.progress = Some(Progress::default()));
+        let cluster = StoredCluster { shards, first_shards: 2, ..StoredCluster::default() };
+        assert_eq!(cluster.problems(), [Problem::TooManyShards { recorded: 1 }]);
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! <UUID of the cluster>/cluster.json                       its name, the number of its data shards, and their splits
-//! <UUID of the cluster>/cluster.spare.json                 a copy of it, if there are splits or keys
+//! <UUID of the cluster>/cluster.spare.json                 a copy of it, with keys or from data format 4 on
 //! <UUID of the cluster>/progress.json                      how far the latest copy has come in each shard, and the members
 //! <UUID of the cluster>/claims/<seal number>               the promoted standby, a recovery, or that the seal was undone
 //! <UUID of the cluster>/seals/<seal number>                the cluster used this storage when it was sealed
@@ -83,9 +83,9 @@ impl Description {
         self.first_shards.unwrap_or(self.data_shards)
     }
 
-    /// Returns whether version 0.2.0 could not have written this description.
+    /// Returns whether version 0.2.0 cannot rightly replace this description.
     pub(super) fn needs_spare(&self) -> bool {
-        self.format >= FORMAT
+        self.format >= FORMAT || self.needs_checksum
     }
 
     /// Decodes the `cluster.json` of the cluster `uuid`, unless it is damaged.

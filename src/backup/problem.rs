@@ -16,6 +16,7 @@ pub enum Problem {
     NoCopyOfDescription { path: &'static str },
     ForeignRows { uuid: String, cluster_id: String },
     NoProgress,
+    TooManyShards { recorded: usize },
     NoSnapshot { shard: usize },
     NoSnapshotAfterGap,
     LostManifest { shard: usize, snapshot: SnapshotName },
@@ -42,9 +43,15 @@ impl fmt::Display for Problem {
             Self::ForeignRows { uuid, cluster_id } => {
                 write!(f, "the data is that of {uuid} (`{cluster_id}`), so {CLUSTER} or the folder's name is wrong")
             }
-            Self::NoProgress => {
-                write!(f, "{PROGRESS} is missing, damaged or another cluster's, so later changes may be lost unnoticed")
-            }
+            Self::NoProgress => write!(
+                f,
+                "{PROGRESS} is missing, damaged or another cluster's, or a version before 0.4.0 has written it for data format 4, so \
+                 later changes may be lost unnoticed"
+            ),
+            Self::TooManyShards { recorded } => write!(
+                f,
+                "{CLUSTER} names more data shards than the {recorded} in {PROGRESS}, so one of the files is wrong"
+            ),
             Self::NoSnapshot { shard } => write!(f, "shard {shard} has no snapshot"),
             Self::NoSnapshotAfterGap => {
                 write!(

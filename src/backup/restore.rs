@@ -76,8 +76,12 @@ pub async fn restore(storage: &Storage, options: RestoreOptions<'_>, config: &Co
         true => choose_primary(storage, clusters).await?,
         false => choose(storage, clusters, options.moment)?,
     };
-    let hides_the_end =
-        |problem: &Problem| matches!(problem, Problem::NoProgress | Problem::OldDescription | Problem::ShardAhead(_));
+    let hides_the_end = |problem: &Problem| {
+        matches!(
+            problem,
+            Problem::NoProgress | Problem::TooManyShards { .. } | Problem::OldDescription | Problem::ShardAhead(_)
+        )
+    };
     // A standby goes on to read the rest.
     if options.moment.is_none() && !options.standby && cluster.problems().iter().any(hides_the_end) {
         return Err(cannot_restore(&cluster, " to its latest moment, which is unknown", &[]));

@@ -99,8 +99,7 @@ impl Copies {
         if self.known().stored.shards[shard].complete_snapshots().any(|(stored, _)| stored.index == name.index) {
             return Ok(());
         }
-        let is_stored = |file: &&SnapshotFile| self.known().stored.shards[shard].has_file(file);
-        let mut stored = BTreeSet::from_iter(manifest.files.iter().filter(is_stored).map(file_path));
+        let mut stored = self.reusable_files(shard, &manifest).await.map_err(Failure::Storage)?;
         let missing = Vec::from_iter(manifest.files.iter().filter(|file| stored.insert(file_path(file))));
         let names = missing.iter().map(|file| file.name.clone()).collect();
         send(copy_snapshot_request::Kind::Files(Files { names }))?;
@@ -112,6 +111,15 @@ impl Copies {
         self.storage.write(&path, encode_manifest(&manifest).into()).await.map_err(Failure::Storage)?;
         self.known().stored.shards[shard].snapshots.insert(name, Some(manifest));
         Ok(())
+    }
+
+    /// Returns the paths of a new snapshot's files that the storage has whole. Most were checked with the previous snapshot, unless
+    /// that has lost its manifest.
+    async fn reusable_files(&self, shard: usize, manifest: &SnapshotManifest) -> anyhow::Result<BTreeSet<String>> {
+        let mut stored = manifest.clone();
+        stored.files.retain(|file| self.known().stored.shards[shard].has_file(file));
+        let damaged = self.checks.lock().await.damaged(&self.storage, &self.folder(shard), &stored).await?;
+        Ok(stored.files.iter().map(file_path).filter(|path| !damaged.contains(path)).collect())
     }
 
     async fn copy_file(

@@ -178,43 +178,49 @@ impl Promote {
                 requires_fence: !self.fenced,
             })
             .await;
-        let PromoteStandbyResponse { moment, is_complete, is_fenced, is_resynced, has_lease_ended } =
-            promoted.map_err(refusal)?.into_inner();
-        let (is_ahead, moment) = (moment > clock::now() + SECOND, format_time(moment));
-        let mut text = match is_complete {
-            true => "The standby is promoted, and has all writes of the primary.\n".to_owned(),
-            false => {
-                format!("The standby is promoted. What the primary has acknowledged after {moment} may be LOST.\n")
-            }
-        };
-        if is_ahead && !is_complete {
-            text += "That moment is in the primary's time, which is ahead of this machine's clock, so it has already passed.\n";
-        }
-        if is_resynced {
-            text += "Some shards have later writes than others; open workflows ask again for what they wait for.\n";
-        }
-        text += match (is_complete, is_fenced) {
-            (true, _) => "",
-            (false, true) if has_lease_ended => {
-                "The primary's lease has ended, so it accepts no more writes, unless it was restarted with `backup.break_lease` or another storage.\n"
-            }
-            (false, true) => {
-                "If the primary still runs, it seals itself once it reaches the storage that this standby followed.\n"
-            }
-            (false, false) => "The primary could NOT be told to seal itself: stop it, or keep all clients from it.\n",
-        };
+        let promoted = promoted.map_err(refusal)?.into_inner();
         let json = json!({
-            "moment": moment,
-            "complete": is_complete,
-            "fenced": is_fenced,
-            "resynced": is_resynced,
-            "lease_ended": has_lease_ended,
+            "moment": format_time(promoted.moment),
+            "complete": promoted.is_complete,
+            "fenced": promoted.is_fenced,
+            "resynced": promoted.is_resynced,
+            "lease_ended": promoted.has_lease_ended,
         });
-        if self.forget_primary {
-            text = "This cluster no longer tries to tell its old primary of the promotion.\n".into();
-        }
+        let text = match self.forget_primary {
+            true => "This cluster no longer tries to tell its old primary of the promotion.\n".into(),
+            false => promoted_text(promoted),
+        };
         output.print(&text, &json)
     }
+}
+
+fn promoted_text(promoted: PromoteStandbyResponse) -> String {
+    let PromoteStandbyResponse { moment, is_complete, is_fenced, is_resynced, has_lease_ended } = promoted;
+    let (is_ahead, moment) = (moment > clock::now() + SECOND, format_time(moment));
+    let mut text = match is_complete {
+        true => "The standby is promoted, and has all writes of the primary.\n".to_owned(),
+        false => {
+            format!("The standby is promoted. What the primary has acknowledged after {moment} may be LOST.\n")
+        }
+    };
+    if is_ahead && !is_complete {
+        text +=
+            "That moment is in the primary's time, which is ahead of this machine's clock, so it has already passed.\n";
+    }
+    if is_resynced {
+        text += "Some shards have later writes than others; open workflows ask again for what they wait for.\n";
+    }
+    text += match (is_complete, is_fenced) {
+        (true, _) => "",
+        (false, true) if has_lease_ended => {
+            "The primary's lease has ended, so it accepts no more writes, unless it was restarted with `backup.break_lease` or another storage.\n"
+        }
+        (false, true) => {
+            "If the primary still runs, it seals itself once it reaches the storage that this standby followed.\n"
+        }
+        (false, false) => "The primary could NOT be told to seal itself: stop it, or keep all clients from it.\n",
+    };
+    text
 }
 
 /// Returns whether all nodes of a standby know that its primary has a lease.

@@ -19,8 +19,8 @@ use proto::everstep::admin::v1::Survey;
 use statemachine::access::RECOVERED;
 use statemachine::time::SECOND;
 
-use crate::catalog::progress_object;
-use crate::objects::{CLUSTER, Description, Members, PROGRESS, Progress, members_after};
+use crate::catalog::{progress_object, read_description};
+use crate::objects::{Members, PROGRESS, Progress, members_after};
 use crate::{Storage, format_time};
 
 const UNSEALED: &str = "unsealed";
@@ -329,8 +329,7 @@ async fn members_since(storage: &Storage, uuid: &str, index: u64) -> anyhow::Res
         return Ok(members);
     }
     // Version 0.2.0 writes no `progress.json`.
-    let description = storage.raw().read(&format!("{uuid}/{CLUSTER}")).await?.unwrap_or_default();
-    if Description::decode(uuid, &description).is_some_and(|file| !file.contents.records_gaps) {
+    if read_description(storage, uuid).await?.is_some_and(|(file, _)| !file.contents.records_gaps) {
         return Ok(Members::new());
     }
     // An operator may go on without the members, but not beside a rival.
@@ -377,6 +376,7 @@ pub async fn claim_for_recovery(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::objects::CLUSTER;
     use crate::test_storage::Flaw;
 
     #[tokio::test(flavor = "multi_thread")]

@@ -225,7 +225,10 @@ pub(super) async fn read_progress(storage: &Storage, primary: &Primary) -> anyho
     let path = format!("{}/{PROGRESS}", primary.uuid);
     let progress =
         Progress::decode(&primary.uuid, &progress_object(storage, &primary.uuid).await?.unwrap_or_default()).contents;
-    ensure!(!progress.is_empty(), "{storage}/{path} is missing or damaged, or the primary runs a version before 0.3.0");
+    ensure!(
+        !progress.is_empty(),
+        "{storage}/{path} is missing or damaged, or the primary or a `backup create` runs too old a version"
+    );
     Ok(progress)
 }
 

@@ -128,8 +128,8 @@ pub(super) async fn promote(
 fn refuse_lead(minutes_lacking: i64) -> anyhow::Result<()> {
     ensure!(
         minutes_lacking == 0,
-        "this standby is not promoted, because the time of a shard of the primary is ahead of the others, as after a wrong clock. \
-         The standby lacks that shard's writes of up to {minutes_lacking} min: keep the primary running until `everstep standby \
+        "the time of a shard of the primary is ahead of the others, as after a wrong clock, so \
+         the standby lacks that shard's writes of up to {minutes_lacking} min: keep the primary running until `everstep standby \
          status` shows no problem, or stop it and add --force --ignore-storage --fenced to lose them. If you have sealed the primary, \
          `everstep cluster unseal` lets it work meanwhile"
     );
@@ -385,7 +385,10 @@ fn needs_resync(server: &Server, row: &Standby) -> bool {
 
 /// Ends the standby in every shard. The system shard goes last, because the nodes begin to work when it has ended.
 pub(super) async fn open_shards(server: &Arc<Server>, row: &Standby) -> anyhow::Result<()> {
-    let end = End { resync: needs_resync(server, row), may_lack_entries: row.may_lack_entries, moment: row.reached };
+    // A time that is ahead of the clock has gone on since the last entry, but only in the shards that have replayed one.
+    let times = server.shards().filter_map(|shard| Some(server.groups.group(shard)?.earliest_time()));
+    let moment = times.fold(row.reached, i64::max);
+    let end = End { resync: needs_resync(server, row), may_lack_entries: row.may_lack_entries, moment };
     if end.resync {
         let note = server.switch_format_for_imports().await?;
         if !note.is_empty() {

@@ -16,6 +16,7 @@ use proto::everstep::read::v1::GetShard;
 use statemachine::access::RECOVERED;
 use statemachine::op::SealShard;
 use statemachine::op::op::Kind;
+use statemachine::outbox::CLOCKS_DIFFER_MAX;
 use statemachine::standby::{Stage, Standby};
 use statemachine::tables::{self, ShardRow};
 use statemachine::time::MINUTE;
@@ -27,6 +28,7 @@ use crate::{Consistency, FetchError, SYSTEM_SHARD, Server, Target};
 
 /// How long a standby may take to apply what the storage has, before that is an error.
 const CATCH_UP_MAX: Duration = Duration::from_secs(15);
+const UNKNOWN_LAG: &str = "its lag is unknown until it advances, because the primary's time is ahead of the clock";
 pub(crate) const UNFINISHED_PROMOTION: &str = "the promotion of this standby is unfinished, and tells the primary to seal itself: \
                                                run `everstep standby promote` again, unless that command is still waiting";
 
@@ -42,6 +44,8 @@ pub(crate) struct FailoverState {
     caught_up: Option<Instant>,
     /// The moment that this standby has reached, and when this node has first seen it.
     reached: Option<(i64, Instant)>,
+    /// Whether that moment has changed since this node has started, or as the leader has first caught up.
+    has_advanced: bool,
 }
 
 impl FailoverState {
@@ -66,7 +70,7 @@ impl FailoverState {
 
     /// Returns the age of a standby's moment. The clock cannot tell that if the primary's time is ahead.
     fn age_of(&mut self, moment: i64) -> i64 {
-        self.reached.take_if(|(known, _)| *known != moment);
+        self.has_advanced |= self.reached.take_if(|(known, _)| *known != moment).is_some();
         let (_, seen) = self.reached.get_or_insert_with(|| (moment, Instant::now()));
         crate::now().saturating_sub(moment).max(clock::nanos(seen.elapsed()))
     }
@@ -170,13 +174,25 @@ impl Server {
 
     /// Notes that this standby has applied all that it found in the storage.
     pub fn note_caught_up(&self) {
-        self.failover.lock().caught_up = Some(Instant::now());
+        let mut state = self.failover.lock();
+        if state.caught_up.replace(Instant::now()).is_none() {
+            (state.reached, state.has_advanced) = (None, false);
+        }
     }
 
     pub(crate) fn standby_error(&self) -> String {
         let follows = self.directory.access().is_standby && self.directory.leads(SYSTEM_SHARD);
+        let is_ahead = self.directory.access().is_standby
+            && self.standby().is_some_and(|row| row.reached > crate::now() + CLOCKS_DIFFER_MAX);
         let state = self.failover.lock();
         match state.caught_up.map(|at| at.elapsed()) {
+            _ if is_ahead
+                && !state.has_advanced
+                && state.standby_error.is_empty()
+                && state.fencing.rival.is_empty() =>
+            {
+                UNKNOWN_LAG.into()
+            }
             _ if !follows || !state.standby_error.is_empty() => state.standby_error.clone(),
             _ if !state.fencing.rival.is_empty() => state.fencing.rival.clone(),
             _ if state.fencing.has_claimed => UNFINISHED_PROMOTION.into(),

@@ -90,7 +90,10 @@ async fn a_shard_whose_time_is_ahead_is_reported_until_the_others_have_caught_up
 #[tokio::test(flavor = "multi_thread")]
 async fn the_description_of_a_larger_cluster_leaves_no_shards_behind() {
     let site = site(|_| {}).await;
-    let path = entries(&site.storage())[0].join("cluster.json");
+    let [path, spare] = ["cluster.json", "cluster.spare.json"].map(|name| entries(&site.storage())[0].join(name));
+    let is_final = || fs_err::read_to_string(&path).is_ok_and(|text| text.contains("needs_checksum"));
+    until("the description has its last field", is_final).await;
+    fs_err::remove_file(spare).expect("it is written first");
     fs_err::write(&path, r#"{"format":1,"cluster_id":"other","data_shards":3,"records_gaps":true}"#).expect("written");
     until("it is replaced", || fs_err::read_to_string(&path).is_ok_and(|text| text.contains("checksum"))).await;
     until_current(&site).await;

@@ -66,11 +66,14 @@ fn beginning(site: &Site) -> Option<String> {
     ranges.filter(|_| verified.is_ok).and_then(|it| it.split(" to ").next()).map(String::from)
 }
 
+const DESCRIPTIONS: [&str; 2] = ["cluster.json", "cluster.spare.json"];
+
 type Loss = (&'static str, fn(&Path));
 
-const LOSSES: [Loss; 12] = [
+const LOSSES: [Loss; 13] = [
     ("everything", remove),
     ("the description", |top| remove(&top.join("cluster.json"))),
+    ("the description and its spare", |top| DESCRIPTIONS.iter().for_each(|name| remove(&top.join(name)))),
     ("a digit of the description", |top| {
         let text = fs_err::read_to_string(top.join("cluster.json")).expect("read");
         fs_err::write(top.join("cluster.json"), text.replace("\"data_shards\":3", "\"data_shards\":2"))
@@ -220,6 +223,7 @@ async fn the_files_of_another_cluster_are_found_even_without_a_checksum() {
     let of_other = entries(&other.storage()).remove(0);
     for name in ["cluster.json", "progress.json"] {
         let (storage, top) = duplicate(&site, name);
+        remove(&top.join("cluster.spare.json"));
         fs_err::copy(of_other.join(name), top.join(name)).expect("copied");
         let refused = site.backup_in(&storage, &["verify"]);
         assert!(
@@ -236,7 +240,8 @@ async fn the_files_of_another_cluster_are_found_even_without_a_checksum() {
     let refused = site.backup_in(&storage, &["verify"]);
     assert!(!refused.is_ok && refused.text.contains("progress.json is missing, damaged or another"), "{refused:?}");
 
-    let description = entries(&site.storage())[0].join("cluster.json");
+    let [description, spare] = DESCRIPTIONS.map(|name| entries(&site.storage())[0].join(name));
+    remove(&spare);
     let write_as_0_3_0 = |name: &str| {
         let json = serde_json::json!({ "format": 1, "cluster_id": name, "data_shards": 3, "records_gaps": true });
         fs_err::write(&description, json.to_string()).expect("written");
@@ -264,6 +269,18 @@ async fn a_manifest_is_expected_again_after_its_record_is_lost_and_until_it_is_p
     assert_eq!((names("expected/2").len(), names("expected/2")), (4, names("2/snapshots")));
     assert!(site.backup(&["prune", "--keep", "1ms"]).is_ok);
     assert_eq!((names("expected/2").len(), names("expected/2")), (1, names("2/snapshots")));
+    site.node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_damaged_file_that_no_manifest_names_is_not_reused() {
+    let site = copied().await;
+    let shard = entries(&site.storage()).remove(0).join("2");
+    let objects = [entries(&shard.join("snapshots")), entries(&shard.join("files"))].concat();
+    objects.iter().filter(|path| fs_err::metadata(path).is_ok_and(|it| it.len() > 0)).for_each(|path| flip(path));
+    site.create();
+    let restored = site.backup(&["restore", "--config", &site.write_config("restored").1]);
+    assert!(restored.is_ok, "{restored:?}");
     site.node.shutdown().await;
 }
 
@@ -354,7 +371,7 @@ async fn damage_after_a_split_is_reported_and_keeps_the_earlier_backup_from_bein
             assert!(!refused.is_ok && refused.text.contains("is from before a split"), "{name}: {refused:?}");
         }
     }
-    for name in ["cluster.json", "cluster.spare.json"] {
+    for name in DESCRIPTIONS {
         let (storage, top) = duplicate(&site, name);
         fs_err::write(top.join(name), r#"{"format":1,"cluster_id":"by 0.2.0","data_shards":2}"#).expect("written");
         let refused = site.backup_in(&storage, &["verify"]);
@@ -401,7 +418,7 @@ async fn backup_commands_keep_two_clusters_in_one_storage_apart() {
     assert!(!removed.is_empty() && removed.iter().all(|file| file.starts_with(&own)), "{removed:?}");
     assert!(site.backup(&["verify", "--restore"]).is_ok);
 
-    remove(&own.join("cluster.json"));
+    DESCRIPTIONS.iter().for_each(|name| remove(&own.join(name)));
     let refused = site.backup(&["restore", "--config", &site.write_config("restored").1]);
     assert!(!refused.is_ok && refused.text.contains("several clusters"), "{refused:?}");
     assert!(site.backup(&["delete", "--cluster", &uuid, "--yes"]).is_ok && !own.exists());

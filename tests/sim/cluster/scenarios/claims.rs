@@ -1,8 +1,10 @@
 //! A promotion meets an outdated seal, its own earlier claim, a restore, or a backup whose latest writes it cannot apply.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use everstep_backup::RestoreOptions;
+use everstep_base::tls::Connector;
 use everstep_storage::identity;
 use proto::everstep::admin::v1::{PromoteStandbyRequest, PromoteStandbyResponse, SealClusterRequest};
 use statemachine::testing::harness::START;
@@ -76,14 +78,27 @@ pub async fn one_shard_is_ahead() {
 
 /// The standby's moment is in the future when the primary is lost.
 pub async fn all_shards_are_ahead() {
-    let (_, standby) = two_nodes(1, false).await;
+    let (primary, standby) = two_nodes(1, false).await;
     faults::inject([Fault::Clock(1, 7200)]).await;
     seconds(10).await;
+    require(writes(&primary).await, "progress", || "a wrong clock stops the primary".into());
+    seconds(5).await;
+    require(status(101).await.is_ok_and(|it| it.nodes[0].standby_error.is_empty()), "truth", || "a false alarm".into());
     faults::inject([Fault::Killed(1)]).await;
     seconds(60).await;
     let lag = status(101).await.ok().and_then(|it| it.standby).map_or(0, |it| it.lag);
     require(lag > 45 * SECOND, "truth", || format!("the standby's lag is {lag} ns"));
+
+    faults::inject([Fault::Killed(101)]).await;
+    standby.start(101).await;
+    seconds(30).await;
+    let is_unknown = status(101).await.is_ok_and(|it| it.nodes[0].standby_error.contains("lag is unknown"));
+    require(is_unknown, "truth", || "a restart has made the standby look current".into());
     eventually(0, "progress", async || promote(&standby, true).await).await;
+    let peers = everstep_backup::Source::new(Connector::new(None), vec![standby.config(101).advertised_peer_address()]);
+    let copied = async { everstep_backup::Copies::open(&Arc::new(storage()), &peers, u64::MAX).await?.create().await };
+    let copied = copied.await;
+    require(copied.is_ok(), "progress", || format!("the promoted cluster cannot be backed up: {copied:?}"));
 }
 
 /// A sealed primary returns from an earlier image. Its standby has seen the seal, unless `progress.json` lacks it.
