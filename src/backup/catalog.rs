@@ -4,22 +4,20 @@
 //! The catalog is built from object listings and snapshot manifests. It reads no snapshot files or log segments, so it
 //! finds missing objects but not corrupt contents; `verify` finds those.
 
-use std::cmp::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use bytes::Bytes;
 use everstep_base::boxed;
 use everstep_cluster::uuid_of;
-use everstep_objectstore::{Damaged, KeyError};
+use everstep_objectstore::Damaged;
 use futures::{StreamExt, TryStreamExt, stream};
 use statemachine::state::Split;
 use statemachine::{Kv, tables};
 
 use super::checksum::Decoded;
+use super::metadata::{check_format, read_description, read_progress};
 use super::objects::{
-    CLUSTER, Description, ENCRYPTED_FORMAT, Missing, PROGRESS, Progress, SPARE, ShardObjects, SnapshotName, file_path,
-    in_cluster,
+    Description, LogName, Missing, Progress, ShardObjects, SnapshotName, TIMES_DIFFER_MAX, file_path, in_cluster,
 };
 use super::ranges::{TimeRange, ago, missing};
 use super::{Problem, Storage};
@@ -194,11 +192,16 @@ impl StoredCluster {
         Progress::lead(&progress).map(Problem::ShardAhead)
     }
 
-    /// Returns the time of the latest log segment that `progress.json` does not know.
-    pub(super) fn unrecorded_until(&self) -> Option<i64> {
+    /// Returns how far some shards were copied beyond the latest moment, in segments that `progress.json` does not know. Without
+    /// that file, as from version 0.2.0, every shard ends at a slightly different time.
+    pub fn unrecorded_until(&self) -> Option<i64> {
+        let latest = self.copied_until()?;
         let of_shard = |objects: &ShardObjects| {
-            let recorded = objects.progress?.last;
-            objects.log.keys().filter(|segment| segment.last > recorded).map(|segment| segment.time).max()
+            let is_later = |segment: &&LogName| match objects.progress {
+                Some(recorded) => segment.last > recorded.last && segment.time > latest,
+                None => segment.time > latest.saturating_add(TIMES_DIFFER_MAX),
+            };
+            objects.log.keys().filter(is_later).map(|segment| segment.time).max()
         };
         self.shards.iter().filter_map(of_shard).max()
     }
@@ -227,55 +230,6 @@ impl StoredCluster {
     pub fn bytes(&self) -> u64 {
         self.shards.iter().map(ShardObjects::bytes).sum()
     }
-}
-
-/// Returns the better of `cluster.json` and its spare, and the other's name if that should be the same and is not.
-pub(super) async fn read_description(
-    storage: &Storage,
-    uuid: &str,
-) -> anyhow::Result<Option<(Decoded<Description>, Option<&'static str>)>> {
-    let read = async |name| {
-        let object = storage.raw().read(&format!("{uuid}/{name}")).await?;
-        anyhow::Ok(Description::decode(uuid, &object.unwrap_or_default()))
-    };
-    let (main, spare) = tokio::try_join!(read(CLUSTER), read(SPARE))?;
-    let rank = |file: &Option<Decoded<Description>>| {
-        file.as_ref().map(|it| (it.has_checksum, it.contents.splits.len(), it.contents.needs_checksum))
-    };
-    Ok(match rank(&main).cmp(&rank(&spare)) {
-        Ordering::Less => spare.map(|file| (file, Some(CLUSTER))),
-        Ordering::Equal => main.map(|file| (file, None)),
-        Ordering::Greater => main.map(|file| {
-            let lost = file.contents.needs_spare().then_some(SPARE);
-            (file, lost)
-        }),
-    })
-}
-
-/// Fails unless this binary can read a cluster's backup, and has keys exactly if the backup is encrypted.
-fn check_format(storage: &Storage, uuid: &str, description: &Description) -> anyhow::Result<()> {
-    let Description { format, cluster_id, .. } = description;
-    ensure!(*format <= ENCRYPTED_FORMAT, "the backup of `{cluster_id}` was made by a newer version of Everstep");
-    let why = match (*format == ENCRYPTED_FORMAT, storage.keys().is_empty()) {
-        (true, true) => "is encrypted, and no key file was given",
-        (false, false) => "is not encrypted, but a key file was given",
-        (true, false) | (false, true) => return Ok(()),
-    };
-    bail!(KeyError(format!("{storage}/{uuid}/{CLUSTER} says that the backup of `{cluster_id}` {why}")))
-}
-
-/// Must come before other reads, because `progress.json` is written after the objects that it refers to.
-pub(super) async fn read_progress(storage: &Storage, uuid: &str) -> anyhow::Result<Decoded<Vec<Progress>>> {
-    storage.check_keys().await?;
-    Ok(Progress::decode(uuid, &progress_object(storage, uuid).await?.unwrap_or_default()))
-}
-
-/// Reads `progress.json`, which needs no key. A file that lacks a required checksum reads as empty, like a damaged one.
-pub(super) async fn progress_object(storage: &Storage, uuid: &str) -> anyhow::Result<Option<Bytes>> {
-    let Some(object) = storage.raw().read(&format!("{uuid}/{PROGRESS}")).await? else { return Ok(None) };
-    let is_foreign = !Progress::decode(uuid, &object).has_checksum
-        && read_description(storage, uuid).await?.is_some_and(|(file, _)| file.contents.needs_checksum);
-    Ok(Some(if is_foreign { Bytes::new() } else { object }))
 }
 
 async fn list_shard(storage: &Storage, uuid: &str, shard: usize) -> anyhow::Result<ShardObjects> {
@@ -411,6 +365,15 @@ mod tests {
         assert_eq!(cluster.problems(), []);
         cluster.shards[0].snapshots.pop_last();
         assert_eq!(cluster.problems(), [Problem::NoSnapshotAfterGap]);
+    }
+
+    #[test]
+    fn later_changes_of_some_shards_are_found_without_progress() {
+        let unrecorded = |time: i64| {
+            let shards = [1000, time].map(|time| ShardObjects::example(&[(1, MS)], &[(2, 9, time * MS)])).into();
+            StoredCluster { shards, first_shards: 1, ..StoredCluster::default() }.unrecorded_until()
+        };
+        assert_eq!([unrecorded(1100), unrecorded(6000)], [None, Some(6000 * MS)]);
     }
 
     #[test]

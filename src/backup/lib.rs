@@ -28,6 +28,7 @@ mod later_exports;
 mod lineage;
 mod log_copy;
 pub mod log_segment;
+mod metadata;
 pub mod objects;
 mod problem;
 mod prune;

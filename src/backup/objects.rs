@@ -40,7 +40,7 @@ pub(super) const ENCRYPTED_FORMAT: u32 = 3;
 /// Largest data shard count that is accepted in `cluster.json`.
 const SHARDS_MAX: u32 = 4096;
 /// How far the times of two shards may differ at one instant. Each leader's clock may differ from the majority's.
-const TIMES_DIFFER_MAX: i64 = 2 * CLOCKS_DIFFER_MAX;
+pub(super) const TIMES_DIFFER_MAX: i64 = 2 * CLOCKS_DIFFER_MAX;
 /// Version 0.3.0 marks no shard as ahead, and its rounds of copying are assumed to take at most this long.
 const OLD_ROUND_MAX: i64 = 5 * MINUTE;
 

@@ -7,10 +7,10 @@ use bytes::Bytes;
 use everstep_objectstore::Damaged;
 
 use super::StoredCluster;
-use super::catalog::read_progress;
 use super::checks::is_whole_segment;
 use super::copies::Copies;
 use super::log_copy::LogCopy;
+use super::metadata::read_progress;
 use super::objects::{CLUSTER, Description, LogName};
 
 impl Copies {

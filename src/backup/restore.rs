@@ -54,7 +54,7 @@ pub struct Restored {
     pub unrecorded_until: Option<i64>,
     /// A shard's latest changes are left out, because its time is ahead.
     pub ahead: Option<Problem>,
-    /// The latest moment was taken from a file without a checksum.
+    /// The latest moment comes from a version before 0.4.0.
     pub is_moment_unchecked: bool,
     /// Name of the original cluster.
     pub cluster_id: String,
@@ -147,7 +147,7 @@ pub async fn restore(storage: &Storage, options: RestoreOptions<'_>, config: &Co
     })?;
     Ok(Restored {
         moment,
-        unrecorded_until: cluster.unrecorded_until().filter(|until| options.moment.is_none() && *until > moment),
+        unrecorded_until: cluster.unrecorded_until().filter(|_| options.moment.is_none()),
         ahead: cluster.shard_ahead(),
         is_moment_unchecked: options.moment.is_none() && !cluster.progress_has_checksum,
         cluster_id: cluster.cluster_id,

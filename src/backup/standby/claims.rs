@@ -19,7 +19,7 @@ use proto::everstep::admin::v1::Survey;
 use statemachine::access::RECOVERED;
 use statemachine::time::SECOND;
 
-use crate::catalog::{progress_object, read_description};
+use crate::metadata::{progress_object, read_description};
 use crate::objects::{Members, PROGRESS, Progress, members_after};
 use crate::{Storage, format_time};
 

@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep};
 use super::claims::{Claim, Claims};
 use super::log_reader::LogReader;
 use super::promotion;
-use crate::catalog::progress_object;
+use crate::metadata::progress_object;
 use crate::objects::{PROGRESS, Progress};
 use crate::{Keys, Storage, open_existing};
 

@@ -128,10 +128,10 @@ pub(super) async fn promote(
 fn refuse_lead(minutes_lacking: i64) -> anyhow::Result<()> {
     ensure!(
         minutes_lacking == 0,
-        "the time of a shard of the primary is ahead of the others, as after a wrong clock, so \
-         the standby lacks that shard's writes of up to {minutes_lacking} min: keep the primary running until `everstep standby \
-         status` shows no problem, or stop it and add --force --ignore-storage --fenced to lose them. If you have sealed the primary, \
-         `everstep cluster unseal` lets it work meanwhile"
+        "the time of a shard of the primary is ahead of the others, as after a wrong clock, so the standby lacks that shard's \
+         writes of up to {minutes_lacking} min. Keep the primary running until `everstep standby status` shows no problem, or stop \
+         it and add --force --ignore-storage --fenced to lose them. If the primary is sealed, `everstep cluster unseal` lets it work \
+         meanwhile; that needs --force if this command has sealed it"
     );
     Ok(())
 }

@@ -5,8 +5,7 @@ use everstep_backup::{
 };
 use serde_json::{Value, json};
 
-const UNCHECKED_MOMENT: &str =
-    "not checked: whether the latest moment is this cluster's; versions before 0.4.0 do not record that";
+const UNCHECKED_MOMENT: &str = "not checked: whether the latest moment is the last that this cluster has copied; versions before 0.4.0 record too little";
 
 type Rehearsed = anyhow::Result<Vec<Rehearsal>>;
 
@@ -38,15 +37,17 @@ pub(super) fn warnings(cluster: &StoredCluster) -> Option<String> {
 
 /// Returns what a restore has left out, or could not check.
 pub(super) fn restore_warnings(restored: &Restored) -> Vec<String> {
-    let unrecorded = restored.unrecorded_until.map(|until| {
-        format!(
-            "warning: some shards have later changes, up to {}, which cannot be restored without the others: a copy was \
-             interrupted or is under way, or progress.json is outdated",
-            format_time(until)
-        )
-    });
+    let unrecorded = restored.unrecorded_until.map(|until| format!("warning: {}", later_changes(until)));
     let ahead = restored.ahead.as_ref().map(|problem| format!("warning: {problem}"));
     [unrecorded, ahead, restored.is_moment_unchecked.then(|| UNCHECKED_MOMENT.into())].into_iter().flatten().collect()
+}
+
+fn later_changes(until: i64) -> String {
+    format!(
+        "some shards have later changes, up to {}, which cannot be restored without the others: a copy was interrupted or is under \
+         way, or the storage lacks its end",
+        format_time(until)
+    )
 }
 
 pub(super) fn to_json(cluster: &StoredCluster) -> Value {
@@ -91,6 +92,7 @@ pub(super) fn verified_text(verified: &Verified, rehearsed: Option<&Rehearsed>) 
     if !cluster.progress_has_checksum && problems.is_empty() {
         text += &format!("  {UNCHECKED_MOMENT}\n");
     }
+    text.extend(cluster.unrecorded_until().map(|until| format!("  note: {}\n", later_changes(until))));
     if let Some(successor) = &verified.successor {
         text += &format!("  note: {}\n", describe_successor(successor));
     }
