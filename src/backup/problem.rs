@@ -90,7 +90,7 @@ impl fmt::Display for Problem {
             ),
             Self::OldProgress => write!(
                 f,
-                "a version before 0.4.0 has written {PROGRESS}, so nothing shows that the time in it is this cluster's"
+                "a version before 0.4.0 has last written the backup, so nothing shows that its latest moment is this cluster's"
             ),
             Self::OtherClusterAnswers { uuid } => write!(
                 f,

@@ -113,6 +113,8 @@ pub(super) fn verified_json(verified: &Verified, rehearsed: Option<&Rehearsed>) 
     json["objects"] = verified.objects.into();
     json["problems"] = problems_json(&verified.problems);
     json["successor"] = verified.successor.clone().into();
+    json["later_changes_until"] = verified.cluster.unrecorded_until().map(format_time).into();
+    json["latest_moment_checked"] = verified.cluster.progress_has_checksum.into();
     json["whole"] = (verified.is_intact() && !matches!(rehearsed, Some(Err(_)))).into();
     let shard = |shard: &Rehearsal| json!({ "shard": shard.shard, "index": shard.index, "digest": hex::encode(&shard.digest), "compared": shard.is_compared });
     match rehearsed {

@@ -342,6 +342,8 @@ async fn a_restore_warns_of_the_changes_that_an_interrupted_copy_has_left() {
     let copied_before = entries(&early.join("2/log")).len();
     entries(&top.join("2/log"))[copied_before..].iter().for_each(|segment| remove(segment));
     assert!(warns("interrupted"));
+    let json: serde_json::Value = serde_json::from_str(&site.backup(&["verify", "--json"]).text).expect("JSON");
+    assert!(json[0]["later_changes_until"].is_string() && json[0]["latest_moment_checked"] == true, "{json}");
     site.node.shutdown().await;
 }
 
