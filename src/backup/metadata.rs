@@ -3,12 +3,11 @@
 use std::cmp::Ordering;
 
 use anyhow::{bail, ensure};
-use bytes::Bytes;
 use everstep_objectstore::KeyError;
 
 use super::Storage;
 use super::checksum::Decoded;
-use super::objects::{CLUSTER, Description, ENCRYPTED_FORMAT, PROGRESS, Progress, SPARE};
+use super::objects::{CLUSTER, Description, ENCRYPTED_FORMAT, PROGRESS, Progress, ProgressFile, SPARE};
 
 /// Returns the better of `cluster.json` and its spare, and the other's name if that should be the same and is not.
 pub(super) async fn read_description(
@@ -48,13 +47,15 @@ pub(super) fn check_format(storage: &Storage, uuid: &str, description: &Descript
 /// Must come before other reads, because `progress.json` is written after the objects that it refers to.
 pub(super) async fn read_progress(storage: &Storage, uuid: &str) -> anyhow::Result<Decoded<Vec<Progress>>> {
     storage.check_keys().await?;
-    Ok(Progress::decode(uuid, &progress_object(storage, uuid).await?.unwrap_or_default()))
+    let Decoded { contents, has_checksum } = progress_file(storage, uuid).await?.unwrap_or_default();
+    Ok(Decoded { contents: contents.shards, has_checksum })
 }
 
-/// Reads `progress.json`, which needs no key. A file that lacks a required checksum reads as empty, like a damaged one.
-pub(super) async fn progress_object(storage: &Storage, uuid: &str) -> anyhow::Result<Option<Bytes>> {
+/// Reads `progress.json`, which needs no key. A file that lacks a required checksum has no shards, like a damaged one.
+pub(super) async fn progress_file(storage: &Storage, uuid: &str) -> anyhow::Result<Option<Decoded<ProgressFile>>> {
     let Some(object) = storage.raw().read(&format!("{uuid}/{PROGRESS}")).await? else { return Ok(None) };
-    let is_foreign = !Progress::decode(uuid, &object).has_checksum
-        && read_description(storage, uuid).await?.is_some_and(|(file, _)| file.contents.needs_checksum);
-    Ok(Some(if is_foreign { Bytes::new() } else { object }))
+    let file = ProgressFile::decode(uuid, &object);
+    let is_foreign = !file.has_checksum
+        && read_description(storage, uuid).await?.is_some_and(|(description, _)| description.contents.needs_checksum);
+    Ok(Some(if is_foreign { Decoded::default() } else { file }))
 }

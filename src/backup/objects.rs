@@ -164,9 +164,9 @@ pub struct Missing {
 pub type Members = BTreeMap<u64, String>;
 
 /// Content of `progress.json`.
-#[derive(Serialize, Deserialize)]
-struct ProgressFile {
-    shards: Vec<Progress>,
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct ProgressFile {
+    pub(super) shards: Vec<Progress>,
     /// Of `shards`. Version 0.3.0 requires it.
     hash: String,
     /// The peer addresses of the cluster's nodes at that time. Version 0.3.0 does not write them.
@@ -175,17 +175,21 @@ struct ProgressFile {
 }
 
 impl ProgressFile {
-    fn decode(uuid: &str, object: &[u8]) -> Option<Decoded<Self>> {
-        checksum::decode::<Self>(uuid, object)
-            .filter(|file| file.contents.hash == Progress::hash(&file.contents.shards))
+    /// Decodes the `progress.json` of the cluster `uuid`. A damaged one has no shards.
+    pub(super) fn decode(uuid: &str, object: &[u8]) -> Decoded<Self> {
+        let is_whole = |file: &Decoded<Self>| file.contents.hash == Progress::hash(&file.contents.shards);
+        let mut file = checksum::decode(uuid, object).filter(is_whole).unwrap_or_default();
+        if !file.has_checksum {
+            Progress::mark_ahead(&mut file.contents.shards, OLD_ROUND_MAX, None);
+        }
+        file
     }
-}
 
-/// Returns the members that `progress.json` names, which are none unless the backup has entries of the system shard after `index`.
-/// Returns `None` if the object is damaged.
-pub(super) fn members_after(uuid: &str, object: &[u8], index: u64) -> Option<Members> {
-    let ProgressFile { shards, members, .. } = ProgressFile::decode(uuid, object)?.contents;
-    Some(if shards.first().is_some_and(|system| system.last > index) { members } else { Members::new() })
+    /// Returns the members, which are none unless the backup has entries of the system shard after `index`. Returns `None` if the
+    /// file is damaged.
+    pub(super) fn members_after(self, index: u64) -> Option<Members> {
+        Some(if self.shards.first()?.last > index { self.members } else { Members::new() })
+    }
 }
 
 impl Progress {
@@ -211,18 +215,6 @@ impl Progress {
 
     pub(super) fn encode(uuid: &str, shards: &[Self], members: Members) -> serde_json::Result<Vec<u8>> {
         checksum::encode(uuid, &ProgressFile { shards: shards.to_vec(), hash: Self::hash(shards), members })
-    }
-
-    /// Decodes the `progress.json` of the cluster `uuid` into each shard's progress. That is empty if the object is damaged.
-    pub(super) fn decode(uuid: &str, object: &[u8]) -> Decoded<Vec<Self>> {
-        let Some(Decoded { contents, has_checksum }) = ProgressFile::decode(uuid, object) else {
-            return Decoded::default();
-        };
-        let mut shards = contents.shards;
-        if !has_checksum {
-            Self::mark_ahead(&mut shards, OLD_ROUND_MAX, None);
-        }
-        Decoded { contents: shards, has_checksum }
     }
 
     fn hash(shards: &[Self]) -> String {
@@ -410,7 +402,10 @@ mod tests {
         let object =
             Progress::encode("a", &[Progress { last: 7, ..Progress::default() }], members.clone()).expect("JSON");
         assert_eq!(
-            [members_after("a", &object, 6), members_after("a", &object, 7)],
+            [
+                ProgressFile::decode("a", &object).contents.members_after(6),
+                ProgressFile::decode("a", &object).contents.members_after(7)
+            ],
             [Some(members), Some(Members::new())]
         );
     }
@@ -445,7 +440,7 @@ mod tests {
 
         let shards = [1, 7].map(|it| Progress { until: it * MINUTE, ..Progress::default() });
         let of_0_3_0 = serde_json::json!({ "shards": shards, "hash": Progress::hash(&shards) }).to_string();
-        assert!(Progress::lead(&Progress::decode("a", of_0_3_0.as_bytes()).contents).is_some());
+        assert!(Progress::lead(&ProgressFile::decode("a", of_0_3_0.as_bytes()).contents.shards).is_some());
     }
 
     #[test]
@@ -453,13 +448,13 @@ mod tests {
         let shards = [Progress { last: 7, until: 1234, ..Progress::default() }];
         let members = Members::from([(4, "d:7000".into())]);
         let text = String::from_utf8(Progress::encode("a", &shards, members).expect("numbers")).expect("JSON");
-        assert_eq!(Progress::decode("a", text.as_bytes()).contents, shards);
-        assert_eq!(Progress::decode("b", text.as_bytes()).contents, []);
+        assert_eq!(ProgressFile::decode("a", text.as_bytes()).contents.shards, shards);
+        assert_eq!(ProgressFile::decode("b", text.as_bytes()).contents.shards, []);
         for (old, new) in [(":1234", ":9234"), ("d:7000", "e:7000"), ("\"4\"", "\"5\""), ("members\"", "membert\"")] {
-            assert_eq!(Progress::decode("a", text.replace(old, new).as_bytes()).contents, [], "{new}");
+            assert_eq!(ProgressFile::decode("a", text.replace(old, new).as_bytes()).contents.shards, [], "{new}");
         }
         let old = serde_json::json!({ "shards": shards, "hash": Progress::hash(&shards) }).to_string();
-        assert_eq!(Progress::decode("a", old.as_bytes()).contents, shards);
-        assert_eq!(Progress::decode("a", old.replace(":1234", ":9234").as_bytes()).contents, []);
+        assert_eq!(ProgressFile::decode("a", old.as_bytes()).contents.shards, shards);
+        assert_eq!(ProgressFile::decode("a", old.replace(":1234", ":9234").as_bytes()).contents.shards, []);
     }
 }

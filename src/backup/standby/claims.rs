@@ -19,8 +19,8 @@ use proto::everstep::admin::v1::Survey;
 use statemachine::access::RECOVERED;
 use statemachine::time::SECOND;
 
-use crate::metadata::{progress_object, read_description};
-use crate::objects::{Members, PROGRESS, Progress, members_after};
+use crate::metadata::{progress_file, read_description};
+use crate::objects::{Members, PROGRESS, Progress};
 use crate::{Storage, format_time};
 
 const UNSEALED: &str = "unsealed";
@@ -196,8 +196,7 @@ impl Claims<'_> {
 
     /// Returns the moment up to which a cluster has copied all its shards, or 0.
     async fn copied_until(&self, uuid: &str) -> anyhow::Result<i64> {
-        let object = progress_object(self.storage, uuid).await?;
-        Ok(Progress::of_all(&Progress::decode(uuid, &object.unwrap_or_default()).contents))
+        Ok(Progress::of_all(&progress_file(self.storage, uuid).await?.unwrap_or_default().contents.shards))
     }
 
     pub(crate) async fn successor(&self) -> anyhow::Result<Option<String>> {
@@ -250,11 +249,11 @@ impl Claims<'_> {
     /// Returns the primary's progress, which is empty if only `progress.json` is lost. Fails if its backup is not there.
     pub(super) async fn progress_in_backup(&self) -> anyhow::Result<Vec<Progress>> {
         let (raw, primary) = (self.storage.raw(), self.primary);
-        let object = progress_object(self.storage, primary).await?;
+        let file = progress_file(self.storage, primary).await?;
         let has_snapshots =
             async || raw.list(&format!("{primary}/{SYSTEM_SHARD}/snapshots")).await.is_ok_and(|it| !it.is_empty());
-        ensure!(object.is_some() || has_snapshots().await, "{}/{primary}/{PROGRESS} is missing", self.storage);
-        Ok(Progress::decode(primary, &object.unwrap_or_default()).contents)
+        ensure!(file.is_some() || has_snapshots().await, "{}/{primary}/{PROGRESS} is missing", self.storage);
+        Ok(file.unwrap_or_default().contents.shards)
     }
 
     /// Takes the primary's place under one seal. Returns false if the primary has undone that seal.
@@ -325,7 +324,7 @@ pub async fn later_members(location: &str, own: &Survey, plan: &RecoveryPlan) ->
 }
 
 async fn members_since(storage: &Storage, uuid: &str, index: u64) -> anyhow::Result<Members> {
-    if let Some(members) = members_after(uuid, &progress_object(storage, uuid).await?.unwrap_or_default(), index) {
+    if let Some(members) = progress_file(storage, uuid).await?.and_then(|file| file.contents.members_after(index)) {
         return Ok(members);
     }
     // Version 0.2.0 writes no `progress.json`.

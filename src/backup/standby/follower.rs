@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep};
 use super::claims::{Claim, Claims};
 use super::log_reader::LogReader;
 use super::promotion;
-use crate::metadata::progress_object;
+use crate::metadata::progress_file;
 use crate::objects::{PROGRESS, Progress};
 use crate::{Keys, Storage, open_existing};
 
@@ -223,8 +223,7 @@ async fn replay_up_to(server: &Server, readers: &mut BTreeMap<u32, LogReader>, m
 /// Returns how far the primary has copied each shard.
 pub(super) async fn read_progress(storage: &Storage, primary: &Primary) -> anyhow::Result<Vec<Progress>> {
     let path = format!("{}/{PROGRESS}", primary.uuid);
-    let progress =
-        Progress::decode(&primary.uuid, &progress_object(storage, &primary.uuid).await?.unwrap_or_default()).contents;
+    let progress = progress_file(storage, &primary.uuid).await?.unwrap_or_default().contents.shards;
     ensure!(
         !progress.is_empty(),
         "{storage}/{path} is missing or damaged, or the primary or a `backup create` runs too old a version"

@@ -17,7 +17,8 @@ use tokio::time::Instant;
 
 use crate::Storage;
 use crate::checks::read_segment;
-use crate::objects::{CLUSTER, Description, LogName, Progress, ShardObjects};
+use crate::metadata::read_description;
+use crate::objects::{LogName, Progress, ShardObjects};
 
 /// No further segment is read while this many bytes of entries wait.
 const AHEAD_BYTES: usize = 8 << 20;
@@ -178,10 +179,9 @@ pub(super) async fn listed_progress(
             ..progress
         }))
     };
-    let (path, lists) = (format!("{uuid}/{CLUSTER}"), try_join_all(recorded.iter().copied().enumerate().map(advance)));
-    let (mut listed, description) = tokio::try_join!(lists, storage.raw().read(&path))?;
-    let description = Description::decode(uuid, &description.unwrap_or_default());
-    for split in description.map(|it| it.contents.splits).unwrap_or_default() {
+    let lists = try_join_all(recorded.iter().copied().enumerate().map(advance));
+    let (mut listed, description) = tokio::try_join!(lists, read_description(storage, uuid))?;
+    for split in description.map(|(file, _)| file.contents.splits).unwrap_or_default() {
         let children = listed.len()..listed.len() + split.children.len();
         let is_next = split.children.iter().map(|child| child.shard as usize).eq(children.clone());
         if let Some(parent) = listed.get_mut(split.parent as usize).filter(|it| is_next && it.until >= split.time) {
@@ -210,6 +210,7 @@ mod tests {
 
     use super::*;
     use crate::log_segment::SegmentWriter;
+    use crate::objects::{CLUSTER, Description};
 
     /// Stores a segment whose entries have their index as their time.
     async fn store(storage: &Storage, first: u64, last: u64, format: u32) {

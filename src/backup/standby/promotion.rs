@@ -165,16 +165,15 @@ async fn claim_seal(server: &Arc<Server>, before: &Standby) -> anyhow::Result<Se
         }
         if Instant::now() >= deadline {
             refuse_lead(minutes_lacking(&server.status().await))?;
-        }
-        ensure!(
-            Instant::now() < deadline,
-            "the primary is not sealed as of {}, the moment that this standby has reached: {}run `everstep cluster seal` \
+            bail!(
+                "the primary is not sealed as of {}, the moment that this standby has reached: {}run `everstep cluster seal` \
              there, or use --force if the primary is lost",
-            format_time(row(server)?.reached),
-            server
-                .primary_seal()
-                .map_or("", |_| "its seal was half undone, so repeat `everstep cluster unseal`, and then ")
-        );
+                format_time(row(server)?.reached),
+                server
+                    .primary_seal()
+                    .map_or("", |_| "its seal was half undone, so repeat `everstep cluster unseal`, and then ")
+            );
+        }
         sleep(CHECK_INTERVAL * 5).await;
     }
 }
