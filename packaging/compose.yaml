@@ -1,9 +1,9 @@
 # Three nodes with Prometheus and Grafana, for a test on one machine: docker compose up
-# Load the image first: docker load --input everstep-0.4.0-image.tar
+# Load the image first: docker load --input everstep-0.5.0-image.tar
 # API: localhost:7233 to 7235, HTTP API: localhost:7243, pages: localhost:8233, Grafana: localhost:3000
 
 x-node: &node
-  image: everstep:0.4.0
+  image: everstep:0.5.0
   pull_policy: never
   restart: on-failure
   healthcheck: { test: [CMD, /usr/bin/everstep, health], interval: 5s, start_period: 30s }

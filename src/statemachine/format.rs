@@ -278,6 +278,12 @@ rules! {
     ContinuedEventHasAskedBackoff since V4;
     /// A retry and a cron run keep `run_gap_min`, like a continue-as-new and as on Temporal.
     RunGapBeforeRetries since V4;
+
+    // Retention and the archive
+    /// A run that has closed while archival was enabled waits for the archive, even if archival is disabled meanwhile.
+    WaitingRunsReachArchive since V5;
+    /// A shorter retention applies to the runs that close later. Earlier ones keep theirs, until an operator asks otherwise.
+    RetentionSparesClosedRuns since V5;
 }
 
 /// A format version. A release freezes its newest format, so the first new rule after a release needs a new format.
@@ -290,13 +296,15 @@ pub enum Format {
     V2 = 2,
     /// Released with version 0.3.0.
     V3 = 3,
+    /// Released with version 0.4.0.
     V4 = 4,
+    V5 = 5,
 }
 
 impl Format {
-    pub const ALL: [Self; 4] = [Self::V1, Self::V2, Self::V3, Self::V4];
+    pub const ALL: [Self; 5] = [Self::V1, Self::V2, Self::V3, Self::V4, Self::V5];
     pub const OLDEST: Self = Self::V1;
-    pub const NEWEST: Self = Self::V4;
+    pub const NEWEST: Self = Self::V5;
 
     pub fn has(self, rule: Rule) -> bool {
         self >= rule.since()

@@ -2,5 +2,5 @@ apiVersion: v2
 name: everstep
 description: Durable execution with Temporal's gRPC API, without a database
 type: application
-version: 0.4.0
-appVersion: 0.4.0
+version: 0.5.0
+appVersion: 0.5.0
