@@ -18,6 +18,7 @@ pub mod proto_json;
 pub mod quorum;
 pub mod rate_limit;
 pub mod simulation;
+pub mod storage_location;
 pub mod telemetry;
 pub mod tls;
 pub mod token;

@@ -1,9 +1,11 @@
 //! The archive of closed workflows.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Error, ensure};
+
+use crate::storage_location::StorageLocation;
 
 setting::section! {
     /// Where namespaces may [archive](archive.md) their closed workflows. Use the same settings on every node.
@@ -22,9 +24,9 @@ impl Archive {
     pub(super) fn check(&self, backup: Option<&str>) -> anyhow::Result<()> {
         self.check_bounds().map_err(Error::msg)?;
         ensure!(self.storage.is_some() || self.key_files.is_empty(), "archive.key_files: needs `archive.storage`");
-        if let Some((own, backup)) = self.storage.as_deref().zip(backup) {
-            let [own, backup] = [own, backup].map(|location| Path::new(location.trim_start_matches("file://")));
-            let overlap = own.starts_with(backup) || backup.starts_with(own);
+        let parsed = [self.storage.as_deref(), backup].map(|text| text?.parse::<StorageLocation>().ok());
+        if let [Some(own), Some(backup)] = parsed {
+            let overlap = own.contains(&backup) || backup.contains(&own);
             ensure!(!overlap, "archive.storage: must be neither inside `backup.storage` nor around it");
         }
         Ok(())
