@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::cipher::{HEADER_BYTES, Header};
-use super::key_object::{FOLDER, KeyObject};
+use super::key_object::{self, FOLDER, KeyObject};
 use super::keys::{Key, KeyId, Keys};
 use super::{KeyError, RawStorage};
 
@@ -163,6 +163,7 @@ impl Guard {
         if let Some(object) = KeyObject::newest(raw).await? {
             return Ok(object);
         }
+        key_object::require_conditions(raw).await?;
         let data_key = known_key.cloned().map_or_else(Key::generate, Ok)?;
         let created = KeyObject::new(&data_key, &self.keys)?.create(raw).await;
         if created.context("cannot create the key object")? && known_key.is_some() {

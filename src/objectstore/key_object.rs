@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::{bail, ensure};
+use anyhow::{Context, bail, ensure};
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
@@ -57,6 +57,17 @@ pub(super) async fn versions(raw: &RawStorage) -> anyhow::Result<Vec<u64>> {
     let mut versions: Vec<u64> = raw.list(FOLDER).await?.iter().filter_map(|object| version(&object.name)).collect();
     versions.sort_unstable();
     Ok(versions)
+}
+
+/// Fails unless the storage refuses to create an object twice. Otherwise the later of two first writers would replace the data key
+/// of the earlier one. The probe stays, because deleting it would spoil another writer's test.
+pub(super) async fn require_conditions(raw: &RawStorage) -> anyhow::Result<()> {
+    const NEEDED: &str = "encryption needs a bucket that can be written with the condition `If-None-Match`";
+    let probe = format!("{FOLDER}/probe");
+    let create = || raw.create(&probe, "probe\n".into());
+    let is_ignored = !raw.is_folder() && create().await.context(NEEDED)? && create().await.context(NEEDED)?;
+    ensure!(!is_ignored, "{NEEDED}, which {raw} ignores: use another bucket or a folder");
+    Ok(())
 }
 
 impl KeyObject {

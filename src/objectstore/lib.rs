@@ -8,12 +8,18 @@
 //!
 //! A storage is either encrypted or plain, and its first write decides which. [`Storage`] refuses to work unless its keys
 //! fit. [`RawStorage`] ignores keys, for objects such as claims, which hold no data and must work without a key.
+//!
+//! A request that meets an outage is repeated briefly, or for longer within [`patiently`].
 
+mod bucket;
+#[cfg(test)]
+mod bucket_test;
 mod cipher;
 mod guard;
 mod http;
 mod key_object;
 mod keys;
+mod outage;
 mod raw;
 mod rotation;
 mod storage;
@@ -21,6 +27,7 @@ mod storage;
 mod tests;
 
 pub use keys::{Key, KeyId, Keys};
+pub use outage::{PATIENCE, patiently};
 pub use raw::{Inconclusive, Object, RawStorage};
 pub use storage::{Storage, Upload};
 

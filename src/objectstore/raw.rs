@@ -13,16 +13,16 @@ use anyhow::{Context, anyhow, bail, ensure};
 use bytes::Bytes;
 use chrono::{DateTime, TimeDelta, Utc};
 use everstep_base::blocking;
+use everstep_base::storage_location::StorageLocation;
 use futures::stream::{self, Stream, StreamExt, TryStreamExt};
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::client::{HttpError, HttpErrorKind};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::prefix::PrefixStore;
-use object_store::{ObjectStore, ObjectStoreExt, PutMode, RetryConfig, WriteMultipart};
+use object_store::{ObjectStore, ObjectStoreExt, PutMode, WriteMultipart};
 use parking_lot::Mutex;
 
-use super::http::Connector;
+use super::bucket;
+use super::outage::{self, Outage};
 
 /// Size of the parts in which large objects are sent and read.
 pub(super) const PART_BYTES: u64 = 8 << 20;
@@ -32,10 +32,6 @@ pub(super) const PARTS_MAX: usize = 4;
 pub(super) const OBJECT_BYTES_MAX: u64 = 128 << 20;
 /// Timeout of one storage request, including its retries. The `http` module gives up sooner on a silent server.
 const CALL_TIMEOUT: Duration = Duration::from_secs(300);
-const RETRIES_MAX: usize = 5;
-const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
-
-static SIMULATED_BUCKET: OnceLock<Arc<dyn ObjectStore>> = OnceLock::new();
 
 /// The error of a request that has timed out, or met an overloaded server. It says nothing about what the storage has.
 #[derive(Debug, thiserror::Error)]
@@ -44,7 +40,11 @@ pub struct Inconclusive(pub String);
 
 /// A storage without encryption and without any check of keys.
 pub struct RawStorage {
-    store: Arc<dyn ObjectStore>,
+    /// The folder, or the whole bucket.
+    top: Arc<dyn ObjectStore>,
+    prefix: String,
+    /// The objects below the prefix, from the first request on.
+    store: OnceLock<Arc<dyn ObjectStore>>,
     location: String,
     /// The local directory; `None` for a bucket.
     folder: Option<PathBuf>,
@@ -70,29 +70,6 @@ pub(super) struct Piece {
     pub(super) object_bytes: u64,
 }
 
-enum Location<'l> {
-    Folder(PathBuf),
-    Bucket { name: &'l str, prefix: &'l str },
-}
-
-impl<'l> Location<'l> {
-    fn parse(text: &'l str) -> anyhow::Result<Self> {
-        let folder = match text.split_once("://") {
-            Some(("s3", bucket)) => {
-                let (name, prefix) = bucket.split_once('/').unwrap_or((bucket, ""));
-                ensure!(!name.is_empty(), "s3:// needs the name of a bucket, as in s3://BUCKET/PREFIX");
-                return Ok(Self::Bucket { name, prefix });
-            }
-            Some(("file", folder)) => folder,
-            Some((scheme, _)) => bail!("{scheme}:// is not supported: use a folder, or s3://BUCKET/PREFIX"),
-            None => text,
-        };
-        ensure!(!folder.is_empty(), "the name of the folder is empty");
-        ensure!(!folder.to_lowercase().starts_with("s3:"), "a bucket is written s3://BUCKET/PREFIX");
-        Ok(Self::Folder(everstep_base::config::at_home(folder.into())?))
-    }
-}
-
 impl fmt::Display for RawStorage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.location)
@@ -101,7 +78,7 @@ impl fmt::Display for RawStorage {
 
 impl RawStorage {
     pub(super) fn open(location: &str) -> anyhow::Result<Self> {
-        if let Location::Folder(folder) = Location::parse(location)? {
+        if let StorageLocation::Folder(folder) = location.parse()? {
             let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&folder);
             created.with_context(|| format!("cannot create {}", folder.display()))?;
         }
@@ -109,30 +86,42 @@ impl RawStorage {
     }
 
     pub(super) fn open_existing(location: &str) -> anyhow::Result<Self> {
-        let (store, folder): (Arc<dyn ObjectStore>, _) = match Location::parse(location)? {
-            Location::Bucket { name, prefix } => (bucket_store(name, prefix)?, None),
-            Location::Folder(folder) => {
+        match location.parse()? {
+            StorageLocation::Bucket { name, prefix } => {
+                Ok(Self::in_bucket(bucket::connect(&name).map_err(explain)?, prefix, location))
+            }
+            StorageLocation::Folder(folder) => {
                 ensure!(!matches!(folder.try_exists(), Ok(false)), "there is no folder {}", folder.display());
                 ensure!(fs_err::metadata(&folder)?.is_dir(), "{} is not a folder", folder.display());
-                (Arc::new(LocalFileSystem::new_with_prefix(&folder)?.with_fsync(true)), Some(folder))
+                let store = Arc::new(LocalFileSystem::new_with_prefix(&folder)?.with_fsync(true));
+                Ok(Self::new(store, location, Some(folder)))
             }
-        };
-        Ok(Self::new(store, location, folder))
+        }
+    }
+
+    pub(super) fn in_bucket(bucket: Arc<dyn ObjectStore>, prefix: String, location: &str) -> Self {
+        Self { prefix, store: OnceLock::new(), ..Self::new(bucket, location, None) }
     }
 
     pub(super) fn new(store: Arc<dyn ObjectStore>, location: &str, folder: Option<PathBuf>) -> Self {
-        let (identity, read_bytes, written_bytes) = Default::default();
-        Self { store, location: location.into(), folder, identity, read_bytes, written_bytes }
+        let (prefix, identity, read_bytes, written_bytes) = Default::default();
+        let (top, store) = (store.clone(), store.into());
+        Self { top, prefix, store, location: location.into(), folder, identity, read_bytes, written_bytes }
     }
 
-    pub(super) fn simulate_buckets(bucket: Arc<dyn ObjectStore>) {
-        assert!(SIMULATED_BUCKET.set(bucket).is_ok(), "a process has one simulated bucket");
+    async fn store(&self) -> anyhow::Result<&dyn ObjectStore> {
+        if let Some(store) = self.store.get() {
+            return Ok(store.as_ref());
+        }
+        // Each caller looks by itself, so that one with a deadline does not queue behind a patient one.
+        let found = self.call("", Box::pin(bucket::below(&self.top, &self.prefix))).await?;
+        Ok(self.store.get_or_init(|| found).as_ref())
     }
 
     pub(super) fn check(location: &str) -> anyhow::Result<()> {
-        match Location::parse(location)? {
-            Location::Folder(folder) if matches!(folder.try_exists(), Ok(false)) => Ok(()),
-            Location::Folder(_) | Location::Bucket { .. } => Self::open_existing(location).map(|_| ()),
+        match location.parse()? {
+            StorageLocation::Folder(folder) if matches!(folder.try_exists(), Ok(false)) => Ok(()),
+            StorageLocation::Folder(_) | StorageLocation::Bucket { .. } => Self::open_existing(location).map(|_| ()),
         }
     }
 
@@ -152,10 +141,10 @@ impl RawStorage {
 
     /// Like `list_from`, but stops after `count` objects.
     pub(super) async fn list_some(&self, folder: &str, offset: &str, count: usize) -> anyhow::Result<Vec<Object>> {
-        let (prefix, mut objects) = (Path::from(folder), Vec::new());
+        let (store, prefix, mut objects) = (self.store().await?, Path::from(folder), Vec::new());
         let listed = match offset {
-            "" => self.store.list(Some(&prefix)),
-            _ => self.store.list_with_offset(Some(&prefix), &Path::from(format!("{folder}/{offset}"))),
+            "" => store.list(Some(&prefix)),
+            _ => store.list_with_offset(Some(&prefix), &Path::from(format!("{folder}/{offset}"))),
         };
         let mut listed = listed.take(count);
         while let Some(found) = self.call(folder, listed.try_next()).await? {
@@ -174,7 +163,7 @@ impl RawStorage {
     /// Lists the names of the folders, and of the objects, that are directly in a folder.
     pub(super) async fn entries(&self, folder: &str) -> anyhow::Result<(Vec<String>, Vec<String>)> {
         let prefix = (!folder.is_empty()).then(|| Path::from(folder));
-        let found = self.call(folder, self.store.list_with_delimiter(prefix.as_ref())).await?;
+        let found = self.call(folder, self.store().await?.list_with_delimiter(prefix.as_ref())).await?;
         let name = |path: &Path| path.filename().map(str::to_owned);
         let objects = found.objects.iter().filter_map(|object| name(&object.location));
         Ok((found.common_prefixes.iter().filter_map(name).collect(), objects.collect()))
@@ -186,8 +175,9 @@ impl RawStorage {
     }
 
     pub(super) async fn read_at_most(&self, name: &str, bytes_max: u64) -> anyhow::Result<Option<Bytes>> {
+        let store = self.store().await?;
         let object = async {
-            let found = self.store.get(&Path::from(name)).await?;
+            let found = store.get(&Path::from(name)).await?;
             match found.meta.size <= bytes_max {
                 true => found.bytes().await.map(Some),
                 false => Ok(None),
@@ -198,10 +188,10 @@ impl RawStorage {
 
     /// Reads as much of a range, which must not be empty, as the object has. Returns `None` if the object does not exist.
     pub(super) async fn read_piece(&self, name: &str, range: Range<u64>) -> anyhow::Result<Option<Piece>> {
-        let (path, start, mut object_bytes) = (Path::from(name), range.start, 0);
+        let (store, path, start, mut object_bytes) = (self.store().await?, Path::from(name), range.start, 0);
         let piece = async {
             let options = object_store::GetOptions { range: Some(range.into()), ..Default::default() };
-            let error = match self.store.get_opts(&path, options).await {
+            let error = match store.get_opts(&path, options).await {
                 Ok(found) => {
                     object_bytes = found.meta.size;
                     return found.bytes().await.map(Some);
@@ -209,10 +199,11 @@ impl RawStorage {
                 Err(error) => error,
             };
             // A range that begins at or after the object's end has no error variant of its own.
-            if !matches!(error, object_store::Error::Generic { .. }) || has_timed_out(&error) {
+            let is_answer = Outage::behind(&error).is_none() && !has_cause(&error, is_timeout);
+            if !matches!(error, object_store::Error::Generic { .. }) || !is_answer {
                 return Err(error);
             }
-            object_bytes = self.store.head(&path).await?.size;
+            object_bytes = size_of(store, &path).await?;
             (object_bytes <= start).then(Bytes::new).map(Some).ok_or(error)
         };
         let data = self.call_to_read(name, piece).await?;
@@ -225,22 +216,23 @@ impl RawStorage {
         name: &'s str,
         bytes: u64,
     ) -> impl Stream<Item = anyhow::Result<Option<Bytes>>> + Send + 's {
-        let read = move |start: u64| {
+        let read = move |start: u64| async move {
+            let store = self.store().await?;
             let part = async move {
                 // Some S3-compatible servers mishandle range requests, so small objects are read without a range.
                 let range = (bytes > PART_BYTES).then(|| (start..bytes.min(start + PART_BYTES)).into());
                 let options = object_store::GetOptions { range, ..Default::default() };
                 let path = Path::from(name);
-                if start == 0 && options.range.is_some() && self.store.head(&path).await?.size != bytes {
+                if start == 0 && options.range.is_some() && size_of(store, &path).await? != bytes {
                     return Ok(None);
                 }
-                let found = self.store.get_opts(&path, options).await?;
+                let found = store.get_opts(&path, options).await?;
                 match found.meta.size == bytes {
                     true => found.bytes().await.map(Some),
                     false => Ok(None),
                 }
             };
-            self.call_to_read(name, part)
+            self.call_to_read(name, part).await
         };
         stream::iter((0..bytes.max(1)).step_by(PART_BYTES as usize)).map(read).buffered(PARTS_MAX)
     }
@@ -248,7 +240,7 @@ impl RawStorage {
     pub async fn write(&self, name: &str, data: Bytes) -> anyhow::Result<()> {
         let bytes = data.len() as u64;
         self.folder_generation().await?;
-        self.call(name, self.store.put(&Path::from(name), data.into())).await?;
+        self.call(name, self.store().await?.put(&Path::from(name), data.into())).await?;
         self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
         Ok(())
     }
@@ -265,13 +257,19 @@ impl RawStorage {
     /// Writes an object with the condition that it does not exist. Returns false if the storage says that it does.
     pub async fn create(&self, name: &str, data: Bytes) -> anyhow::Result<bool> {
         self.folder_generation().await?;
+        let store = self.store().await?;
         let created = async {
-            match self.store.put_opts(&Path::from(name), data.into(), PutMode::Create.into()).await {
+            match store.put_opts(&Path::from(name), data.into(), PutMode::Create.into()).await {
                 Err(object_store::Error::AlreadyExists { .. }) => Ok(false),
                 written => written.map(|_| true),
             }
         };
         self.call(name, created).await
+    }
+
+    /// Returns whether an object exists, whatever its contents.
+    pub async fn has(&self, name: &str) -> anyhow::Result<bool> {
+        Ok(self.read_piece(name, 0..1).await?.is_some())
     }
 
     pub(super) fn is_folder(&self) -> bool {
@@ -290,14 +288,15 @@ impl RawStorage {
         let mut parts = None;
         if bytes > PART_BYTES {
             self.folder_generation().await?;
-            let upload = self.call(name, self.store.put_multipart(&Path::from(name))).await?;
+            let upload = self.call(name, self.store().await?.put_multipart(&Path::from(name))).await?;
             parts = Some(WriteMultipart::new_with_chunk_size(upload, PART_BYTES as usize));
         }
         Ok(RawUpload { storage: self, name, parts, whole: Vec::new() })
     }
 
     pub async fn delete(&self, name: &str) -> anyhow::Result<()> {
-        let deleted = async { self.store.delete(&Path::from(name)).await.map(|()| None) };
+        let store = self.store().await?;
+        let deleted = async { store.delete(&Path::from(name)).await.map(|()| None) };
         self.call_to_read(name, deleted).await.map(|_| ())
     }
 
@@ -356,7 +355,7 @@ impl RawStorage {
         format!("{}/{name}", self.location.trim_end_matches('/'))
     }
 
-    /// Like `call`, but a missing object is no error.
+    /// Like `call`, but a missing object is no error. Of a bucket's 404s, `outage` lets only its own "no such key" through.
     async fn call_to_read(
         &self,
         name: &str,
@@ -374,35 +373,42 @@ impl RawStorage {
     }
 }
 
-/// Shortens a storage error to its root cause, or to the message and code in an S3 XML error response.
-fn explain(error: object_store::Error) -> anyhow::Error {
-    // "Not found" and "forbidden" have variants of their own.
-    let is_unspecific = matches!(error, object_store::Error::Generic { store: "S3", .. });
-    let error = anyhow::Error::from(error);
-    let cause = error.root_cause().to_string();
-
-    let element = |name: &str| Some(cause.split_once(&format!("<{name}>"))?.1.split_once(&format!("</{name}>"))?.0);
-    let text = match (element("Message"), element("Code")) {
-        (Some(message), Some(code)) => format!("{message} ({code})"),
-        (message, code) => message.or(code).unwrap_or(&cause).to_owned(),
-    };
-    let is_unreachable = error
-        .chain()
-        .filter_map(|error| error.downcast_ref::<HttpError>())
-        .any(|error| error.kind() == HttpErrorKind::Connect);
-    match error.chain().any(is_timeout) || (is_unspecific && !is_unreachable) {
-        true => Inconclusive(text).into(),
-        false => anyhow!(text),
+/// Returns an object's size. The answer to HEAD has no body, so only GET tells a missing object from a gateway's 404 page.
+async fn size_of(store: &dyn ObjectStore, path: &Path) -> object_store::Result<u64> {
+    match store.head(path).await {
+        Err(object_store::Error::NotFound { .. }) => Ok(store.get(path).await?.meta.size),
+        found => Ok(found?.size),
     }
 }
 
-fn has_timed_out(error: &(dyn std::error::Error + 'static)) -> bool {
-    std::iter::successors(Some(error), |cause| cause.source()).any(is_timeout)
+/// Shortens a storage error to its root cause, or to the message and code in an S3 XML error response.
+fn explain(error: object_store::Error) -> anyhow::Error {
+    let is_inconclusive = match Outage::behind(&error) {
+        Some(outage) => outage.kind == outage::Kind::Unanswered,
+        None => {
+            // "Not found" and "forbidden" have variants of their own.
+            let is_unspecific = matches!(error, object_store::Error::Generic { store: "S3", .. });
+            has_cause(&error, is_timeout) || is_unspecific && !has_cause(&error, is_unreachable)
+        }
+    };
+    let cause = anyhow::Error::from(error).root_cause().to_string();
+    let text = outage::error_in(&cause).unwrap_or(cause);
+    if is_inconclusive { Inconclusive(text).into() } else { anyhow!(text) }
 }
 
-fn is_timeout(error: &(dyn std::error::Error + 'static)) -> bool {
+type Cause = dyn std::error::Error + 'static;
+
+fn has_cause(error: &Cause, test: fn(&Cause) -> bool) -> bool {
+    std::iter::successors(Some(error), |cause| cause.source()).any(test)
+}
+
+fn is_timeout(error: &Cause) -> bool {
     error.downcast_ref::<HttpError>().is_some_and(|error| error.kind() == HttpErrorKind::Timeout)
         || error.downcast_ref::<std::io::Error>().is_some_and(|error| error.kind() == std::io::ErrorKind::TimedOut)
+}
+
+fn is_unreachable(error: &Cause) -> bool {
+    error.downcast_ref::<HttpError>().is_some_and(|error| error.kind() == HttpErrorKind::Connect)
 }
 
 /// An object that is being written.
@@ -441,35 +447,9 @@ impl RawUpload<'_> {
     }
 }
 
-fn bucket_store(bucket: &str, prefix: &str) -> anyhow::Result<Arc<dyn ObjectStore>> {
-    if let Some(simulated) = SIMULATED_BUCKET.get() {
-        return Ok(Arc::new(PrefixStore::new(simulated.clone(), prefix)));
-    }
-    let plain = ["AWS_ENDPOINT_URL", "AWS_ENDPOINT", "AWS_ENDPOINT_URL_S3"];
-    let plain = plain.iter().any(|name| std::env::var(name).is_ok_and(|url| url.starts_with("http://")));
-    let retry = RetryConfig { max_retries: RETRIES_MAX, retry_timeout: RETRY_TIMEOUT, ..RetryConfig::default() };
-    let store = AmazonS3Builder::from_env().with_bucket_name(bucket).with_http_connector(Connector).with_retry(retry);
-    // Objects are deleted one by one anyway, and some S3-compatible services lack bulk deletion.
-    let store = store.with_config(AmazonS3ConfigKey::DisableBulkDelete, "true");
-    let store = store.with_allow_http(plain).build().map_err(explain)?;
-    Ok(Arc::new(PrefixStore::new(store, prefix)))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn an_overloaded_bucket_is_not_taken_for_one_that_is_gone() {
-        assert!(
-            explain(object_store::Error::Generic { store: "S3", source: "<Code>SlowDown</Code>".into() })
-                .is::<Inconclusive>()
-        );
-        assert!(
-            !explain(object_store::Error::NotFound { path: "a".into(), source: "<Code>NoSuchBucket</Code>".into() })
-                .is::<Inconclusive>()
-        );
-    }
 
     #[test]
     fn only_open_creates_a_folder_and_mistyped_buckets_are_refused() {

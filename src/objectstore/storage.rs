@@ -7,13 +7,14 @@ use std::sync::Arc;
 
 use anyhow::{bail, ensure};
 use bytes::Bytes;
+use everstep_base::storage_location::StorageLocation;
 use everstep_base::{blocking, boxed};
 use futures::TryFutureExt;
 use futures::stream::{self, BoxStream, StreamExt};
 use object_store::ObjectStore;
 use object_store::path::Path;
 
-use super::cipher::{self, Cipher, Encryptor, HEADER_BYTES, Header};
+use super::cipher::{self, CHUNK_BYTES, Cipher, Encryptor, HEADER_BYTES, Header};
 use super::guard::{Guard, has_plain_data};
 use super::key_object::FOLDER;
 use super::keys::{Key, Keys};
@@ -55,7 +56,7 @@ impl Storage {
         Self::without_keys(RawStorage::new(store, location, folder))
     }
 
-    fn without_keys(raw: RawStorage) -> Self {
+    pub(super) fn without_keys(raw: RawStorage) -> Self {
         Self { raw, guard: Guard::new(Keys::default(), |_| true) }
     }
 
@@ -72,7 +73,7 @@ impl Storage {
 
     /// Makes every `s3://` location of this process lead to `bucket`, for the cluster simulation.
     pub fn simulate_buckets(bucket: Arc<dyn ObjectStore>) {
-        RawStorage::simulate_buckets(bucket);
+        super::bucket::simulate(bucket);
     }
 
     /// Validates a location without creating anything. A folder that does not exist yet is valid.
@@ -97,6 +98,12 @@ impl Storage {
     /// Returns a location that means the same in every working directory.
     pub fn absolute_location(&self) -> anyhow::Result<String> {
         self.raw.absolute_location()
+    }
+
+    /// Returns whether a location names this storage, in whatever spelling.
+    pub fn is_at(&self, location: &str) -> bool {
+        let [own, other] = [&self.to_string(), location].map(|text| text.parse::<StorageLocation>().ok());
+        own.is_some() && own == other
     }
 
     /// Fails unless the keys fit the storage. Once they have, this makes no request.
@@ -189,6 +196,21 @@ impl Storage {
         let Some(cipher) = self.read_header(name).await? else { return Ok(None) };
         ensure!(range.end <= cipher.plain_bytes, self.damaged(name, TOO_SHORT));
         self.read_chunks(name, &cipher, range).await
+    }
+
+    /// Reads the first bytes of an object, or all of a shorter one, with one request. Returns `None` if it does not exist.
+    #[boxed]
+    pub async fn read_start(&self, name: &str, bytes: u64) -> anyhow::Result<Option<Bytes>> {
+        ensure!((1..=OBJECT_BYTES_MAX).contains(&bytes), "cannot read {bytes} bytes of {}", self.raw.path_of(name));
+        self.check_keys().await?;
+        if self.keys().is_empty() {
+            return Ok(self.raw.read_piece(name, 0..bytes).await?.map(|piece| piece.data));
+        }
+        let stored = 0..cipher::stored_bytes(bytes.next_multiple_of(CHUNK_BYTES));
+        let Some(piece) = self.raw.read_piece(name, stored).await? else { return Ok(None) };
+        let cipher = self.cipher_of(name, &piece.data, piece.object_bytes).await?;
+        let cipher = cipher.expect("a storage with keys has no plain object");
+        self.decrypt(name, &cipher, &(0..bytes.min(cipher.plain_bytes)), &piece.data[HEADER_BYTES as usize..]).map(Some)
     }
 
     /// Reads an object of a known size in parts. A part is `None` if the object does not exist, has another size or is

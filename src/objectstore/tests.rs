@@ -109,6 +109,9 @@ async fn objects_and_their_ranges_are_read_as_they_were_written() {
             assert_eq!(storage.read("a").await.unwrap().unwrap(), data);
             assert_eq!(Vec::from_iter(storage.list("").await.unwrap().iter().map(|object| object.bytes)), [size]);
             let edges = [0, 1, CHUNK_BYTES - 1, CHUNK_BYTES, CHUNK_BYTES + 1, size, size + 1];
+            for end in edges.into_iter().filter(|end| *end > 0) {
+                assert_eq!(storage.read_start("a", end).await.unwrap().unwrap(), data[..end.min(size) as usize]);
+            }
             for (start, end) in edges.iter().flat_map(|start| edges.map(|end| (*start, end))).filter(|(a, b)| a <= b) {
                 let read = storage.read_range("a", start..end).await;
                 match data.get(start as usize..end as usize) {
@@ -122,6 +125,9 @@ async fn objects_and_their_ranges_are_read_as_they_were_written() {
         let begun = Instant::now();
         storage.read_range("a", 5..2 * CHUNK_BYTES).await.unwrap();
         assert_eq!(begun.elapsed(), REQUEST * (1 + keys.len() as u32));
+        let begun = Instant::now();
+        storage.read_start("a", 2 * CHUNK_BYTES).await.unwrap();
+        assert_eq!(begun.elapsed(), REQUEST);
     }
 }
 
@@ -182,6 +188,7 @@ async fn a_changed_cut_or_swapped_object_is_named() {
         bucket.put("a", object).await;
         assert_damaged(storage.read("a").await);
         assert_damaged(storage.read_range("a", 0..size).await);
+        assert_damaged(storage.read_start("a", size).await);
     }
     bucket.put("a", good[..header + chunk].to_vec()).await;
     assert_damaged(storage.read_range("a", 0..1).await);
