@@ -12,7 +12,7 @@ use anyhow::anyhow;
 use everstep_base::config::Backup;
 use everstep_base::{boxed, periodic};
 use everstep_cluster::{ReadOnly, SYSTEM_SHARD, Server};
-use everstep_objectstore::KeyError;
+use everstep_objectstore::{KeyError, patiently};
 use parking_lot::Mutex;
 use proto::everstep::admin::v1::BackupStatus;
 use statemachine::time::SECOND;
@@ -189,7 +189,7 @@ impl Archiver {
         *next_listing = self.list_again(copies).await?;
         // Copy the log first: that fails if the cluster's log has diverged from the backup's.
         copies.copy_logs(Round::Changes).await?;
-        copies.repair_and_copy_snapshots().await?;
+        patiently(copies.repair_and_copy_snapshots()).await?;
         // A new snapshot is restorable only once the copied log reaches past it.
         copies.copy_logs(Round::Changes).await?;
         let stored = copies.known().stored.clone();

@@ -358,12 +358,15 @@ impl Copies {
     }
 
     pub(super) async fn delete(&self, shard: usize, path: &str) -> anyhow::Result<()> {
-        let forget = || self.known().note(Change { shard, path: path.into(), bytes: None });
-        forget();
+        self.forget(shard, path);
         self.storage.delete(&format!("{}/{}", self.source.uuid, in_cluster(shard, path))).await?;
         // A listing that has begun meanwhile may have found the object.
-        forget();
+        self.forget(shard, path);
         Ok(())
+    }
+
+    pub(super) fn forget(&self, shard: usize, path: &str) {
+        self.known().note(Change { shard, path: path.into(), bytes: None });
     }
 
     /// Stores a gap record, which says that every node purged these entries before they were copied.

@@ -98,7 +98,8 @@ pub async fn restore(storage: &Storage, options: RestoreOptions<'_>, config: &Co
              For a rehearsal, remove [archive] from the configuration, or add --frozen"
         );
     }
-    let resumes = accepts_writes && options.moment.is_none() && config.backup.storage == Some(storage.to_string());
+    let resumes =
+        accepts_writes && options.moment.is_none() && config.backup.storage.iter().any(|at| storage.is_at(at));
     let primary = cluster.uuid.clone();
     let (claims, must_tell) =
         (Claims { storage, primary: &primary }, accepts_writes && !simulation::omits(Safeguard::RestoreRecord));

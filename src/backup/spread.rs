@@ -26,7 +26,7 @@ pub async fn rebuild_own_shards(server: Arc<Server>, keys: Keys) {
     while server.directory.cluster().is_none() && changed.changed().await.is_ok() {}
     let Some(source) = server.directory.cluster().and_then(|cluster| cluster.restored_from.clone()) else { return };
     let mut delay = RETRY_DELAY;
-    while let Err(error) = rebuild_missing(&server, &source, &keys).await {
+    while let Err(error) = everstep_objectstore::patiently(rebuild_missing(&server, &source, &keys)).await {
         tracing::warn!(
             error = format!("{error:#}"),
             "cannot rebuild this node's shards from the backup yet; trying again"

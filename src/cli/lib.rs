@@ -115,7 +115,7 @@ enum Command {
     Tls(tls::Args),
     /// Create, list and revoke API keys for clients.
     Key(key::Args),
-    /// Show and set a namespace's quotas.
+    /// Show and set a namespace's quotas, and apply its retention to closed workflows.
     Namespace(namespace::Args),
     /// Limit how many workflows or activities run at once, in total and for each fairness key.
     Concurrency(concurrency::Args),
@@ -181,7 +181,8 @@ pub fn main() -> ExitCode {
 
 fn run(command: Command) -> anyhow::Result<ExitCode> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().context("cannot start threads")?;
-    let result = runtime.block_on(async {
+    let is_node = matches!(command, Command::Server(_) | Command::Dev(_));
+    let work = Box::pin(async {
         let done = match command {
             Command::Server(args) => server::run(args).await,
             Command::Init(args) => init::run(args).await,
@@ -217,6 +218,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         };
         done.map(|()| ExitCode::SUCCESS)
     });
+    let result = if is_node { runtime.block_on(work) } else { runtime.block_on(everstep_objectstore::patiently(work)) };
     runtime.shutdown_timeout(Duration::from_secs(2));
     result
 }
