@@ -7,11 +7,11 @@ use bytes::Bytes;
 use everstep_objectstore::Damaged;
 
 use super::StoredCluster;
-use super::checks::is_whole_segment;
+use super::checks::{is_whole_segment, read_file};
 use super::copies::Copies;
 use super::log_copy::LogCopy;
 use super::metadata::read_progress;
-use super::objects::{CLUSTER, Description, LogName};
+use super::objects::{CLUSTER, Description, LogName, file_path};
 
 impl Copies {
     /// Refreshes the in-memory catalog from a new listing of the backup storage. Logs are copied meanwhile, because a
@@ -124,7 +124,29 @@ impl Copies {
 
     async fn delete_damaged(&self, shard: usize, path: String) -> anyhow::Result<()> {
         tracing::error!(shard, path, "a file of the backup is lost or damaged");
-        self.delete(shard, &path).await
+        self.discard(shard, &path).await
+    }
+
+    /// Deletes an object that has failed its check, if it is there and fails once more. One that was missing may be back, as
+    /// after a folder was unmounted for a moment, and a deletion would then cost a sound object.
+    async fn discard(&self, shard: usize, path: &str) -> anyhow::Result<()> {
+        let (storage, folder) = (&self.storage, self.folder(shard));
+        if !storage.raw().has(&format!("{folder}/{path}")).await? {
+            self.forget(shard, path);
+            return Ok(());
+        }
+        let (segment, file) = {
+            let objects = &self.known().stored.shards[shard];
+            let mut files = objects.snapshots.values().rev().flatten().flat_map(|manifest| &manifest.files);
+            let segment = objects.log.keys().find(|segment| segment.path() == path).copied();
+            (segment, files.find(|file| file_path(file) == path).cloned())
+        };
+        let is_whole = match (segment, file) {
+            (Some(segment), _) => is_whole_segment(storage, &folder, segment).await?,
+            (None, Some(file)) => read_file(storage, &folder, &file, |_| {}, &self.pacer).await?,
+            (None, None) => false,
+        };
+        if is_whole { Ok(()) } else { self.delete(shard, path).await }
     }
 
     /// Verifies the log segments after the newest snapshot, and copies lost entries again if a node still has them.
@@ -132,7 +154,7 @@ impl Copies {
         let (folder, segments) = (self.folder(shard), self.newest_log(shard));
         for segment in segments {
             if !is_whole_segment(&self.storage, &folder, segment).await? {
-                self.delete(shard, &segment.path()).await?;
+                self.discard(shard, &segment.path()).await?;
             }
         }
         let lost = self.known().stored.lost_entries(shard);
