@@ -77,16 +77,16 @@ async fn try_deleting(shard: u32, router: &Arc<Router>) -> Result<bool, Fault> {
     for Namespace { id, .. } in revived {
         tracing::warn!(shard, namespace = id, "repeating the deletion of a namespace, which the system shard has lost");
         let delete = DeleteNamespace { namespace_id: id, ..Default::default() };
-        propose(router, Target::System, op::Kind::DeleteNamespace(delete)).await;
+        propose(router, Target::System, op::Kind::DeleteNamespace(delete)).await.ok();
     }
     for (namespace, successor) in namespaces {
         tracing::warn!(shard, namespace = namespace.id, "deleting the runs of a namespace that no longer exists");
         let is_done = match successor.filter(is_imported) {
             // The shard may have executions of the successor too.
             Some(row) => {
-                !router.directory.format().has(Rule::SweepsRepeated) || end_import(router, &row, &[shard]).await
+                !router.directory.format().has(Rule::SweepsRepeated) || end_import(router, &row, &[shard]).await.is_ok()
             }
-            None => sweep_shard(router, &namespace, &Sweep { drop: true, ..Default::default() }, shard).await,
+            None => sweep_shard(router, &namespace, &Sweep { drop: true, ..Default::default() }, shard).await.is_ok(),
         };
         if !is_done {
             return Ok(false);

@@ -280,10 +280,14 @@ rules! {
     RunGapBeforeRetries since V4;
 
     // Retention and the archive
-    /// A run that has closed while archival was enabled waits for the archive, even if archival is disabled meanwhile.
+    /// A namespace that is deleted just after its archival was enabled still hands its closed runs to the archive.
     WaitingRunsReachArchive since V5;
     /// A shorter retention applies to the runs that close later. Earlier ones keep theirs, until an operator asks otherwise.
     RetentionSparesClosedRuns since V5;
+    /// The row of an archive's file says when its first run began, and how many of its runs have got a stub.
+    ArchiveFileSummaries since V5;
+    /// An op on a run that is only in the archive is refused with that reason.
+    ArchivedRunsAreNamed since V5;
 }
 
 /// A format version. A release freezes its newest format, so the first new rule after a release needs a new format.

@@ -16,7 +16,7 @@ use statemachine::{Format, Outcome, Reject, Rule, TaskType, op_metadata, slot_of
 use crate::api::Api;
 use crate::coverage::Coverage;
 use crate::digest::Digest;
-use crate::invariants::{archived, doubled, formats, resets, right_versions};
+use crate::invariants::{archived, doubled, formats, resets, right_versions, swept};
 use crate::ledger::Ledger;
 use crate::namespaces::Namespaces;
 use crate::settings::with_full_budget;
@@ -276,6 +276,7 @@ impl World {
         self.digest.add(&outcome.answer.encode_to_vec());
         entries::observe(self, shard, &proposal, &outcome, &writes)?;
         archived::check(&self.shards[shard].kv, &proposal, &writes)?;
+        swept::check_page(&self.shards[shard].kv, &proposal, &writes)?;
         let starts = right_versions::starts(self, &proposal, &outcome.answer);
         self.shards[shard].write(proposal, outcome.clone(), writes);
         right_versions::check_starts(self, shard, starts)?;

@@ -6,6 +6,7 @@
 //!
 //! Errors have Temporal's texts and positions. The length of the text, the nesting and the lists are limited.
 
+mod archived;
 mod ast;
 mod check;
 mod filter;
@@ -123,7 +124,15 @@ impl Query {
         list: List,
         now: i64,
     ) -> Result<Self, Invalid> {
-        let statement = parser::parse(text)?;
+        Self::check(&parser::parse(text)?, custom, list, now)
+    }
+
+    fn check(
+        statement: &ast::Statement,
+        custom: &BTreeMap<String, i32>,
+        list: List,
+        now: i64,
+    ) -> Result<Self, Invalid> {
         if statement.has_limit {
             return Err(Invalid::unsupported("'LIMIT' clause"));
         }

@@ -100,7 +100,7 @@ reads! {
     GetJob, FindTargets, CountTargets, ResolveTarget, FindUnreachedRun, PlanReset,
     CountOtherRoutings, CountUnregistered, CountShardsWithPinned, FindPinningSchedules, CountRunning, CountBacklogs,
     GetShard, GetOutbox, GetTimeZones, ListQuarantines, GetQuarantines, GetLimitsVersion, CountOverLimits, FindHolders,
-    GetStub, CountStubs, ListArchiveFiles, CountWaiting, ListErased, FindStubs,
+    GetStub, CountStubs, ListArchiveFiles, CountWaiting, ListWaiting, ListErased, FindStubs,
 }
 
 macro_rules! sums {

@@ -65,6 +65,7 @@ pub(super) fn begin(ctx: &mut Context<'_, '_>, op: &BeginImport) -> Decided<answ
             // The copies of some closed runs may have expired.
             migration.copied_until = 0;
         }
+        crate::retention::note_change(ctx, &mut row, retention_before);
         sweep::begin_retention(ctx, &mut row)?;
     }
     Ok(store(ctx, row))

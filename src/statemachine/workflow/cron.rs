@@ -293,8 +293,8 @@ mod tests {
     #[test]
     fn an_interval_with_a_fraction_is_exact_from_the_third_format_on() {
         let seconds = |format| wait("@every 4.1m", 0, 0, format).map(|nanos| nanos / SECOND);
-        assert_eq!(Format::ALL.map(seconds), [Some(245), Some(245), Some(246), Some(246)]);
-        assert_eq!(Format::ALL.map(|format| wait("@every 1d", 0, 0, format)), [None; 4]);
+        assert_eq!(Format::ALL.map(seconds), [Some(245), Some(245), Some(246), Some(246), Some(246)]);
+        assert_eq!(Format::ALL.map(|format| wait("@every 1d", 0, 0, format)), [None; 5]);
     }
 
     #[test]
@@ -350,7 +350,7 @@ mod tests {
     fn a_zone_name_is_left_to_the_shard_from_the_third_format_on() {
         assert_eq!(
             Format::ALL.map(|format| check("TZ=New/Town @daily", format)),
-            [Err(INVALID), Err(INVALID), Ok(()), Ok(())]
+            [Err(INVALID), Err(INVALID), Ok(()), Ok(()), Ok(())]
         );
         assert_eq!(check("TZ=New/Town 0 0 30 2 *", Format::V3), Err(NEVER));
         assert_eq!(check("TZ=New/Town TZ=UTC @daily", Format::V3), Err(INVALID));

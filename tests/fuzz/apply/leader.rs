@@ -143,7 +143,13 @@ pub fn sweep(world: &mut World, choices: &mut Choices<'_>) {
         _ => {
             // The API accepts every retention above a minimum.
             namespace.retention = choices.of(&[HOUR, 30 * DAY, TIMEOUT_MAX, i64::MAX]);
-            let op = ChangeRetention { namespace_id, retention: namespace.retention, from: world.cursor.clone(), max };
+            let op = ChangeRetention {
+                namespace_id,
+                retention: namespace.retention,
+                from: world.cursor.clone(),
+                max,
+                past: None,
+            };
             if let Some(answer::Kind::Sweep(page)) = world.propose(Kind::ChangeRetention(op)).kind {
                 world.cursor = page.next;
             }
