@@ -29,15 +29,12 @@ const SIGNAL_IDS_MAX: usize = 1000;
 
 /// Finds the run that a request names; without a run id, the workflow's latest run.
 pub fn resolve(kv: &dyn Kv, namespace_id: &str, workflow_id: &str, run_id: &str) -> Decided<(RunKey, Box<state::Run>)> {
+    let missing = || statemachine::archive::why_missing(kv, namespace_id, (workflow_id, run_id));
     if run_id.is_empty() {
-        let missing = || Reject::not_found(format!("workflow not found for ID: {workflow_id}"));
         let current = tables::current(kv, namespace_id, workflow_id)?.ok_or_else(missing)?;
-        return find(kv, namespace_id, workflow_id, &current.run_id)?.ok_or_else(|| missing().into());
+        return find(kv, namespace_id, workflow_id, &current.run_id)?.ok_or_else(missing);
     }
-    find(kv, namespace_id, workflow_id, run_id)?.ok_or_else(|| {
-        let what = format!("workflow execution not found for workflow ID \"{workflow_id}\" and run ID \"{run_id}\"");
-        Reject::not_found(what).into()
-    })
+    find(kv, namespace_id, workflow_id, run_id)?.ok_or_else(missing)
 }
 
 fn find(

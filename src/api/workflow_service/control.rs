@@ -68,8 +68,6 @@ pub async fn delete(
         workflow_id: workflow_id.clone(),
         run_id: execution.run_id.clone(),
     };
-    let explain =
-        |error| super::archive::explain(frontend, &namespace, (workflow_id, &execution.run_id), error, deadline);
     let run_id = match frontend.read(&namespace.id, workflow_id, read, deadline).await {
         Ok(found) => found.run.unwrap_or_default().run_id,
         // A workflow id can be quarantined without having a run. Propose the deletion with the nil run id, which
@@ -79,11 +77,11 @@ pub async fn delete(
                 vec![Subject { namespace_id: namespace.id.clone(), id: workflow_id.clone(), ..Default::default() }];
             let found = frontend.read(&namespace.id, workflow_id, GetQuarantines { subjects }, deadline).await?;
             if found.rows.is_empty() {
-                return Err(explain(error).await);
+                return Err(error);
             }
             tables::id_text(&[0; 16])
         }
-        Err(error) => return Err(explain(error).await),
+        Err(error) => return Err(error),
     };
     let op =
         DeleteWorkflow { namespace: Some(namespace_metadata(&namespace)), workflow_id: workflow_id.clone(), run_id };

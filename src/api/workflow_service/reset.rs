@@ -9,7 +9,7 @@ use statemachine::Reject;
 use statemachine::op::op::Kind;
 use statemachine::op::{ResetWorkflow, answer};
 
-use super::{archive, workflow_options};
+use super::workflow_options;
 use crate::call::Call;
 use crate::errors::ApiError;
 use crate::frontend::{CALL_TIMEOUT, Frontend, namespace_metadata};
@@ -30,12 +30,7 @@ pub async fn reset(
     let latest_run_id = call.extensions.get().map(|LatestRun(id)| id.clone()).unwrap_or_default();
     let op =
         ResetWorkflow { latest_run_id, namespace: Some(namespace_metadata(&namespace)), request: Some(call.message) };
-    let done = match frontend.propose(&namespace.id, &run.workflow_id, Kind::ResetWorkflow(op), deadline).await {
-        Err(error) => {
-            return Err(archive::explain(frontend, &namespace, (&run.workflow_id, &run.run_id), error, deadline).await);
-        }
-        Ok(done) => done,
-    };
+    let done = frontend.propose(&namespace.id, &run.workflow_id, Kind::ResetWorkflow(op), deadline).await?;
     match done.answer {
         answer::Kind::ResetWorkflow(made) => Ok(ResetWorkflowExecutionResponse { run_id: made.run_id }),
         _ => Err(ApiError::Internal("unexpected answer to ResetWorkflow")),

@@ -18,6 +18,7 @@ use statemachine::op::{AdmitUpdate, UpdateAnswer, answer};
 use statemachine::reject::code;
 use tokio::time::Instant;
 
+use super::archive::update_instead;
 use crate::call::Call;
 use crate::errors::ApiError;
 use crate::frontend::{CALL_TIMEOUT, Done, Frontend, Namespace, namespace_metadata};
@@ -75,7 +76,11 @@ pub async fn poll(
         end: WaitEnd::of(frontend, &namespace, &call),
     };
     let read = GetUpdate { is_admitted: false, ..wanted.read(&execution.run_id, &update.update_id) };
-    let UpdateProgress { run_id, stage, outcome } = wait(frontend, &wanted, read, Consistency::Linearizable).await?;
+    let found = wait(frontend, &wanted, read.clone(), Consistency::Linearizable).await;
+    let UpdateProgress { run_id, stage, outcome } = match found {
+        Err(error) => Box::pin(update_instead(frontend, &namespace, &read, error, wanted.end.deadline)).await?,
+        Ok(progress) => progress,
+    };
     let update_ref = Some(reference(&execution.workflow_id, &run_id, &update.update_id));
     Ok(PollWorkflowExecutionUpdateResponse { outcome, stage, update_ref, ..Default::default() })
 }

@@ -73,7 +73,8 @@ impl Run {
     /// Loads the run with this id. If `run_id` is empty, loads the workflow id's latest run, or the earlier run to
     /// which this request was already applied.
     pub fn load(ctx: &Context<'_, '_>, namespace_id: &str, workflow_id: &str, run_id: &str) -> Decided<Self> {
-        let run = find(ctx.txn, namespace_id, workflow_id, run_id)?.ok_or_else(|| missing(workflow_id, run_id))?;
+        let missing = || crate::archive::refuse_missing(ctx, namespace_id, (workflow_id, run_id));
+        let run = find(ctx.txn, namespace_id, workflow_id, run_id)?.ok_or_else(missing)?;
         let earlier = match !run_id.is_empty() || run.has_applied(&ctx.op_id) {
             true => None,
             false => retried_calls::find_earlier_run(ctx, &run, |earlier| Ok(earlier.has_applied(&ctx.op_id)))?,
