@@ -1,4 +1,6 @@
-//! `everstep namespace`: shows and sets a namespace's quotas, through the peer port of any node.
+//! `everstep namespace`: a namespace's quotas, through the peer port of any node, and its retention, through the API.
+
+use std::time::Duration;
 
 use clap::Subcommand;
 use everstep_base::output::Output;
@@ -7,8 +9,15 @@ use proto::everstep::op::v1::SetNamespaceLimits;
 use proto::everstep::state::v1::NamespaceLimits;
 use serde_json::json;
 use setting::amount;
+use statemachine::archive::ApplyRetentionRequest;
+use statemachine::archive::archive_service_client::ArchiveServiceClient;
 
+use super::archive::counted;
+use super::confirm::Confirm;
+use super::connection::Connection;
 use super::nodes::{Nodes, refusal};
+
+const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(clap::Args)]
 pub(super) struct Args {
@@ -42,18 +51,56 @@ enum Command {
         #[command(flatten)]
         nodes: Nodes,
     },
+    /// Apply a namespace's retention to the workflows that have closed under a longer one. Counts what that deletes, and asks first.
+    ///
+    /// By itself, a shorter retention applies only to the workflows that close later.
+    // A command that deletes takes the namespace from no default and no variable.
+    #[command(mut_arg("namespace", |name| name.long(None).short(None).env(None).default_value(None).required(true)))]
+    ApplyRetention {
+        #[command(flatten)]
+        connection: Connection,
+        #[command(flatten)]
+        confirm: Confirm,
+    },
 }
 
-pub(super) async fn run(args: Args) -> anyhow::Result<()> {
-    let Command::Limits { name, requests, pollers, open_workflows, stored_bytes, request_bytes, nodes } = args.command;
-    let change = SetNamespaceLimits {
-        namespace: name,
-        requests_per_second: requests,
-        pollers,
-        open_workflows,
-        stored_bytes,
-        request_bytes,
-    };
+pub(super) async fn run(Args { command, output }: Args) -> anyhow::Result<()> {
+    match command {
+        Command::Limits { name, requests, pollers, open_workflows, stored_bytes, request_bytes, nodes } => {
+            let change = SetNamespaceLimits {
+                namespace: name,
+                requests_per_second: requests,
+                pollers,
+                open_workflows,
+                stored_bytes,
+                request_bytes,
+            };
+            limit(change, &nodes, output).await
+        }
+        Command::ApplyRetention { connection, confirm } => apply_retention(&connection, &confirm, output).await,
+    }
+}
+
+async fn apply_retention(connection: &Connection, confirm: &Confirm, output: Output) -> anyhow::Result<()> {
+    let (mut service, name) = (ArchiveServiceClient::new(connection.open(CALL_TIMEOUT).await?), &connection.namespace);
+    let request = ApplyRetentionRequest { namespace: name.clone(), dry_run: true, retention: 0 };
+    let planned = service.apply_retention(request.clone()).await.map_err(refusal)?.into_inner();
+    let retention = Duration::from_nanos(planned.retention.unsigned_abs());
+    let (time, runs) = (setting::duration::format(retention), counted(planned.runs, "closed workflow"));
+    let fate = if planned.is_archived { "They stay in the archive" } else { "That is for good" };
+    confirm.ask(&format!(
+        "This deletes {runs} of {name:?} now, because they closed over {time} ago, and the others once they are as old. {fate}.\n"
+    ))?;
+    let request = ApplyRetentionRequest { dry_run: false, retention: planned.retention, ..request };
+    service.apply_retention(request).await.map_err(refusal)?;
+    let json = json!({ "retention_seconds": retention.as_secs(), "runs": planned.runs });
+    output.print(
+        &format!("All closed workflows get the retention of {time}. Deleting {runs} in the background.\n"),
+        &json,
+    )
+}
+
+async fn limit(change: SetNamespaceLimits, nodes: &Nodes, output: Output) -> anyhow::Result<()> {
     let answer = nodes.any().await?.limit_namespace(LimitNamespaceRequest { limits: Some(change) }).await;
     let answer = answer.map_err(refusal)?.into_inner();
     let limits = answer.limits.unwrap_or_default();
@@ -64,7 +111,7 @@ pub(super) async fn run(args: Args) -> anyhow::Result<()> {
         "stored_bytes": limits.stored_bytes,
         "request_bytes": limits.request_bytes,
     });
-    args.output.print(&to_table(&limits), &json)
+    output.print(&to_table(&limits), &json)
 }
 
 fn to_table(limits: &NamespaceLimits) -> String {

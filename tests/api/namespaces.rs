@@ -38,7 +38,7 @@ async fn runs(node: &Node, namespace_id: &str) -> Vec<Run> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_retention_change_applies_to_closed_runs() {
+async fn a_longer_retention_applies_to_closed_runs() {
     let directory = testkit::tempdir();
     let (node, channel) = node(directory.path(), |_| {}).await;
     let mut client = Client::new(channel);
@@ -50,7 +50,7 @@ async fn a_retention_change_applies_to_closed_runs() {
     start(&mut client, "default", "open").await;
     assert!(runs(&node, &id).await.iter().all(|run| run.retention == 24 * HOUR));
 
-    let retention = prost_types::Duration { seconds: 7200, nanos: 0 };
+    let retention = prost_types::Duration { seconds: 48 * 3600, nanos: 0 };
     let request = UpdateNamespaceRequest {
         namespace: "default".into(),
         config: Some(NamespaceConfig { workflow_execution_retention_ttl: Some(retention), ..Default::default() }),
@@ -62,7 +62,7 @@ async fn a_retention_change_applies_to_closed_runs() {
     };
     let updated = client.update_namespace(request).await.expect("it is updated").into_inner();
     assert_eq!(updated.namespace_info.expect("told").data["team"], "blue");
-    let kept = |run: &Run| run.close_time == 0 || run.retention_deadline == run.close_time + 2 * HOUR;
+    let kept = |run: &Run| run.close_time == 0 || run.retention_deadline == run.close_time + 48 * HOUR;
     until(|| async { runs(&node, &id).await.iter().all(kept) }).await;
     assert_eq!(runs(&node, &id).await.len(), 13);
     terminate(&mut client, "default", "open").await;

@@ -1,4 +1,4 @@
-//! Tests that a retention change reaches all of a namespace's runs, even if the system shard's leader stops in the
+//! Tests that a longer retention reaches all of a namespace's runs, even if the system shard's leader stops in the
 //! middle of applying it.
 
 use std::time::Duration;
@@ -12,11 +12,11 @@ use proto::temporal::api::workflowservice::v1::{TerminateWorkflowExecutionReques
 use statemachine::op::{NamespaceMetadata, Op, TerminateWorkflow, UpdateNamespace, op::Kind};
 use statemachine::state::Namespace;
 use statemachine::tables;
+use statemachine::time::DAY;
 
 use crate::in_process::{configs, soon, start};
 
 const RUNS: usize = 200;
-const HOUR: i64 = 3600 * 1_000_000_000;
 
 async fn start_and_end(router: &Router, namespace: &Namespace, workflow_id: &str) {
     let target = Target::Workflow { namespace_id: &namespace.id, workflow_id };
@@ -38,7 +38,7 @@ async fn swept(router: &std::sync::Arc<Router>, namespace_id: &str) -> usize {
         let visit = &mut |key: &[u8], _: &[u8]| {
             let key = tables::VisibleKey::decode(key).expect("a key");
             let run = tables::run(&rows, key.run).expect("readable").expect("a run");
-            count += usize::from(run.retention == 2 * HOUR);
+            count += usize::from(run.retention == 2 * DAY);
             true
         };
         tables::VisibleKey::scan(&rows, &tables::List::Workflows.id(namespace_id), None, visit).expect("readable");
@@ -55,13 +55,13 @@ async fn a_retention_change_reaches_all_runs_despite_a_leader_change() {
         let names: Vec<_> = (first..first + 20).map(|number| format!("w{number}")).collect();
         join_all(names.iter().map(|name| start_and_end(nodes[0].router(), &namespace, name))).await;
     }
-    let retention = prost_types::Duration { seconds: 7200, nanos: 0 };
+    let retention = prost_types::Duration { seconds: 2 * 86_400, nanos: 0 };
     let request = UpdateNamespaceRequest {
         namespace: "default".into(),
         config: Some(NamespaceConfig { workflow_execution_retention_ttl: Some(retention), ..Default::default() }),
         ..Default::default()
     };
-    let op = Op { kind: Some(Kind::UpdateNamespace(UpdateNamespace { request: Some(request), archive_root: None })) };
+    let op = Op { kind: Some(Kind::UpdateNamespace(UpdateNamespace { request: Some(request), ..Default::default() })) };
     nodes[0].router().propose(Target::System, op, soon()).await.expect("it is committed");
     let leader = nodes[0].router().directory.leader_of(SYSTEM_SHARD).expect("somebody leads");
     let at = nodes.iter().position(|node| node.router().directory.this_node() == leader).expect("one of them");

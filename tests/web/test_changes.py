@@ -426,7 +426,7 @@ def test_only_a_shorter_retention_needs_a_confirmation(page, cluster):
         fill_and_send(page, "Edit", retention="30d")
     expect(page.locator("#messages")).to_contain_text("Saved")
     fill_and_send(page, "Edit", retention="2d")
-    expect(page.get_by_text("This deletes 0 closed workflows now")).to_be_visible()
+    expect(page.get_by_text("Those that have closed keep their retention")).to_be_visible()
     assert days() == 30
     page.get_by_role("button", name="Shorten the retention").click()
     wait_until(lambda: days() == 2)

@@ -4,7 +4,7 @@ use everstep_base::token::{ListPage, TokenKind, bad_page_token};
 use everstep_cluster::Target;
 use everstep_reads as reads;
 use proto::temporal::api::enums::v1::{ArchivalState, NamespaceState, ReplicationState};
-use proto::temporal::api::namespace::v1::namespace_info;
+use proto::temporal::api::namespace::v1::{NamespaceConfig, namespace_info};
 use proto::temporal::api::workflowservice::v1::{
     DeprecateNamespaceRequest, DeprecateNamespaceResponse, DescribeNamespaceRequest, DescribeNamespaceResponse,
     ListNamespacesRequest, ListNamespacesResponse, RegisterNamespaceRequest, RegisterNamespaceResponse,
@@ -13,12 +13,14 @@ use proto::temporal::api::workflowservice::v1::{
 use statemachine::archive::settings::of_registration;
 use statemachine::op::op::Kind as OpKind;
 use statemachine::op::{DeprecateNamespace, RegisterNamespace, UpdateNamespace, answer};
-use statemachine::{Reject, Rule, state};
+use statemachine::time::nanos_or_zero;
+use statemachine::{Reject, Rule, state, tables};
+use tokio::time::Instant;
 
 use super::archive;
 use crate::call::Call;
 use crate::errors::ApiError;
-use crate::frontend::{CALL_TIMEOUT, Done, Frontend, name_of, namespace_error};
+use crate::frontend::{CALL_TIMEOUT, Done, Frontend, name_of, namespace_error, namespace_metadata};
 use crate::validate;
 
 const LIST_PAGE_DEFAULT: i32 = 100;
@@ -137,8 +139,9 @@ pub async fn update(
     }
     let deadline = call.until(CALL_TIMEOUT);
     let wanted = call.message.config.clone().unwrap_or_default();
+    refuse_shortening_the_past(frontend, &found, &wanted, deadline).await?;
     let archive_root = archive::prepare(frontend, Some(&found), &wanted, deadline).await?;
-    let op = UpdateNamespace { request: Some(call.message), archive_root };
+    let op = UpdateNamespace { request: Some(call.message), archive_root, applied_retention: 0 };
     let done = frontend.propose_to_system(OpKind::UpdateNamespace(op), deadline).await?;
     let Done { answer: answer::Kind::Namespace(answer), .. } = done else {
         return Err(ApiError::Internal("unexpected answer to UpdateNamespace"));
@@ -155,6 +158,24 @@ pub async fn update(
         failover_version: response.failover_version,
         is_global_namespace: response.is_global_namespace,
     })
+}
+
+/// Refuses a shorter retention in an older format, in which it would at once delete the runs that have closed before.
+async fn refuse_shortening_the_past(
+    frontend: &Frontend,
+    namespace: &state::Namespace,
+    wanted: &NamespaceConfig,
+    deadline: Instant,
+) -> Result<(), ApiError> {
+    let wanted = nanos_or_zero(wanted.workflow_execution_retention_ttl.as_ref());
+    if wanted == 0 || frontend.has(Rule::RetentionSparesClosedRuns) {
+        return Ok(());
+    }
+    let stored = tables::namespace(&frontend.router.read(Target::System, deadline).await?, &namespace.id)?;
+    match stored.is_some_and(|stored| wanted < namespace_metadata(&stored).retention) {
+        true => frontend.require("shorter retentions, which spare closed workflows,", Rule::RetentionSparesClosedRuns),
+        false => Ok(()),
+    }
 }
 
 pub async fn deprecate(

@@ -13,7 +13,7 @@ use crate::state::Sweep;
 use crate::system::sweep;
 use crate::time::{DAY, duration, nanos_or_zero, timestamp};
 use crate::visibility::attributes;
-use crate::{Context, Effect, Reject, archive, checked, state, tables};
+use crate::{Context, Effect, Reject, Rule, archive, checked, state, tables};
 
 pub const SYSTEM_NAME: &str = "temporal-system";
 pub const SYSTEM_ID: &str = "32049b68-7872-4094-8e63-d0dd59896a83";
@@ -112,7 +112,18 @@ pub fn update(ctx: &mut Context<'_, '_>, op: checked::UpdateNamespace<'_>) -> De
     update_info(&mut row, request)?;
     update_config(ctx, &mut row, request)?;
     let wanted = request.config.clone().unwrap_or_default();
-    if archive::settings::change(ctx, &mut row, &wanted, &op.archive_root)? || retention(&row) != retention_before {
+    let is_switched = archive::settings::change(ctx, &mut row, &wanted, &op.archive_root)?;
+    crate::retention::note_change(ctx, &mut row, retention_before);
+    let is_applied = op.applied_retention != 0 && ctx.has(Rule::RetentionSparesClosedRuns);
+    if is_applied {
+        if op.applied_retention != retention(&row) {
+            return Err(
+                Reject::failed_precondition("the namespace's retention has changed meanwhile: count again").into()
+            );
+        }
+        crate::retention::forget_past(&mut row);
+    }
+    if is_switched || is_applied || retention(&row) != retention_before {
         sweep::begin_retention(ctx, &mut row)?;
     }
     put(ctx, &row);
@@ -214,7 +225,8 @@ pub fn is_deleted(row: &state::Namespace) -> bool {
     row.info.as_ref().is_some_and(|info| info.state() == NamespaceState::Deleted)
 }
 
-/// Marks a namespace as deleted and frees its name. A sweep then deletes its runs, and finally its row.
+/// Marks a namespace as deleted and frees its name. A sweep then deletes its runs, once none waits for the archive, and
+/// finally its row.
 pub fn delete(ctx: &mut Context<'_, '_>, op: &DeleteNamespace) -> Decided<answer::Kind> {
     let mut row = if op.namespace.is_empty() {
         tables::namespace(ctx.txn, &op.namespace_id)?.ok_or_else(|| Reject::namespace_not_found(&op.namespace_id))?
@@ -241,7 +253,10 @@ pub fn delete(ctx: &mut Context<'_, '_>, op: &DeleteNamespace) -> Decided<answer
     let old_name = std::mem::replace(&mut info.name, name);
     info.state = NamespaceState::Deleted as i32;
     let keep_until = ctx.now.saturating_add(op.keep_for.max(0));
-    sweep::begin(ctx, &mut row, Sweep { drop: true, keep_until, ..Default::default() })?;
+    let archives =
+        ctx.has(Rule::WaitingRunsReachArchive) && row.config.as_ref().is_some_and(archive::settings::is_enabled);
+    let retention = row.sweep.as_ref().filter(|_| archives).map_or(0, |replaced| replaced.retention);
+    sweep::begin(ctx, &mut row, Sweep { drop: true, keep_until, retention, ..Default::default() })?;
     ctx.txn.effect(Effect::NamespaceChanged { id: row.id.clone(), name: old_name });
     put(ctx, &row);
     Ok(answer::Kind::Namespace(NamespaceAnswer { namespace: Some(row) }))

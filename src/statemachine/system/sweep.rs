@@ -9,7 +9,7 @@ use crate::reject::Decided;
 use crate::split::layout;
 use crate::state::migration::Stage;
 use crate::state::{Cluster, Namespace, Sweep};
-use crate::{Context, Effect, Fault, Kv, tables};
+use crate::{Context, Effect, Fault, Kv, Rule, retention, tables};
 
 /// Starts a sweep, replacing any sweep in progress for the namespace.
 pub fn begin(ctx: &Context<'_, '_>, row: &mut Namespace, sweep: Sweep) -> Decided<()> {
@@ -22,9 +22,10 @@ pub fn begin(ctx: &Context<'_, '_>, row: &mut Namespace, sweep: Sweep) -> Decide
 }
 
 /// Starts the sweep that gives closed runs the namespace's retention, and hands them to its archive. It never replaces one that
-/// wakes an import, which starts it when it ends.
+/// wakes an import, which starts it when it ends, nor a deletion.
 pub fn begin_retention(ctx: &Context<'_, '_>, row: &mut Namespace) -> Decided<()> {
-    if row.sweep.as_ref().is_some_and(|sweep| sweep.wake.is_some()) {
+    let keeps_deletion = ctx.has(Rule::WaitingRunsReachArchive);
+    if row.sweep.as_ref().is_some_and(|sweep| sweep.wake.is_some() || sweep.drop && keeps_deletion) {
         return Ok(());
     }
     let retention = super::namespace::retention(row);
@@ -58,6 +59,7 @@ pub fn repeat(ctx: &mut Context<'_, '_>, namespace_id: &str) -> Decided<answer::
     let done = Ok(answer::Kind::Done(Done {}));
     let Some(mut row) = tables::namespace(ctx.txn, namespace_id)? else { return done };
     row.resynced = ctx.now;
+    retention::end_shortening(&mut row);
     match row.sweep.take() {
         Some(sweep) if sweep.drop || sweep.wake.is_some() => {
             begin(ctx, &mut row, Sweep { shards_done: Vec::new(), ..sweep })?;
@@ -87,6 +89,7 @@ pub fn end(ctx: &mut Context<'_, '_>, op: &EndSweep) -> Decided<answer::Kind> {
     let (drop, wakes) = (sweep.drop, sweep.wake.is_some());
     if over {
         row.sweep = None;
+        retention::end_shortening(&mut row);
     }
     if over && drop {
         remove(ctx, &row)?;
@@ -175,6 +178,13 @@ mod tests {
         for row in [imported(Some(Stage::Copying)), Namespace { sweeps: 1, ..Default::default() }] {
             assert!(needs_repeat(&row, NOW) && !may_have_older_runs(&row, NOW));
         }
+    }
+
+    #[test]
+    fn a_repeated_sweep_shortens_no_retention() {
+        let mut row = Namespace { sweeps: 1, sweep: Some(Sweep::default()), ..Default::default() };
+        retention::forget_past(&mut row);
+        assert_eq!(repeated(&row).past_retention, Some(Default::default()));
     }
 
     #[test]

@@ -3,6 +3,7 @@
 //! ```text
 //! cluster 2                      a cluster with two data shards; the script's store stands for all of them
 //! register n                     update n retention=3600s owner=o data=k:v   delete-namespace n   namespaces
+//! update-namespace n apply=3600s applies the retention, which is this, to the past
 //! enter n                        uses this namespace from here on
 //! change-retention n 3600s [max=2] [from]       drop n [max=2]               end-sweep n 1
 //! queue-config q rate=5 key-rate=2 weight=k:3 unset=k                        runs
@@ -75,6 +76,7 @@ fn request(name: &str) -> RegisterNamespaceRequest {
 
 fn update(name: &str, words: &Words<'_>) -> Kind {
     let retention = words.get("retention", "");
+    let applied_retention = seconds(words.get("apply", "0s"));
     let data = words.get("data", "").split_once(':');
     let request = UpdateNamespaceRequest {
         namespace: name.into(),
@@ -89,7 +91,7 @@ fn update(name: &str, words: &Words<'_>) -> Kind {
         }),
         ..Default::default()
     };
-    Kind::UpdateNamespace(op::UpdateNamespace { request: Some(request), archive_root: None })
+    Kind::UpdateNamespace(op::UpdateNamespace { request: Some(request), archive_root: None, applied_retention })
 }
 
 fn call(script: &mut Script, kind: Kind) {
@@ -132,13 +134,19 @@ fn enter(script: &mut Script, name: &str) {
 }
 
 fn page(script: &mut Script, verb: &str, name: &str, words: &Words<'_>) {
-    let namespace_id = find(script, name).id;
+    let state::Namespace { id: namespace_id, past_retention: past, .. } = find(script, name);
     let max = words.get("max", "100").parse().expect("a number");
     let kind = if verb == "drop" {
         Kind::DropNamespace(op::DropNamespace { namespace_id, max, import_epoch: 0 })
     } else {
         let from = if words.has("from") { script.last.cursor.clone() } else { bytes::Bytes::new() };
-        Kind::ChangeRetention(op::ChangeRetention { namespace_id, retention: seconds(words.pairs[1].0), from, max })
+        Kind::ChangeRetention(op::ChangeRetention {
+            namespace_id,
+            retention: seconds(words.pairs[1].0),
+            from,
+            max,
+            past,
+        })
     };
     let answer = script.harness.propose(kind).answer;
     script.say(&print::answer(&answer));

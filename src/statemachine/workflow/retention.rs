@@ -2,11 +2,11 @@
 
 use super::{Run, delete};
 use crate::op::{ChangeRetention, SweepAnswer, answer};
-use crate::reject::Decided;
-use crate::retention::spared_until;
+use crate::reject::{Decided, code};
+use crate::retention::{self, spared_until};
 use crate::state::NamespaceHere;
 use crate::tables::{self, DeadlineKey, DeadlineKind, List};
-use crate::{Context, archive, paging, quarantine};
+use crate::{Context, Reject, Rule, archive, paging, quarantine};
 
 /// Maximum number of runs that one op examines.
 const PAGE_MAX: u32 = 1024;
@@ -14,9 +14,7 @@ const PAGE_MAX: u32 = 1024;
 /// Arms the deletion of a run that has just closed, using the latest retention that the shard knows for its namespace.
 pub fn arm(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<()> {
     let here = tables::namespace_here(ctx.txn, &run.row.namespace_id)?;
-    if here.retention > 0 {
-        run.row.retention = here.retention;
-    }
+    run.row.retention = retention::at(&here, run.row.close_time).unwrap_or(run.row.retention);
     set(ctx, run);
     archive::waiting::begin(ctx, &here, run);
     Ok(())
@@ -53,9 +51,14 @@ pub fn expire(ctx: &mut Context<'_, '_>, key: &DeadlineKey) -> Decided<()> {
 
 /// Applies a changed retention or archival to a page of closed runs. Open runs get them when they close.
 pub fn change(ctx: &mut Context<'_, '_>, op: &ChangeRetention) -> Decided<answer::Kind> {
-    let here = tables::namespace_here(ctx.txn, &op.namespace_id)?;
-    if here.retention != op.retention {
-        let here = NamespaceHere { retention: op.retention, ..here };
+    let spares = ctx.has(Rule::RetentionSparesClosedRuns);
+    if op.past.is_some() && !spares {
+        // The shard's leader has not heard of the switch yet, and the old rule would shorten the retention of all runs.
+        return Err(Reject::new(code::UNAVAILABLE, "the shard is still in an older data format").into());
+    }
+    let (before, past) = (tables::namespace_here(ctx.txn, &op.namespace_id)?, op.past.clone().unwrap_or_default());
+    let here = NamespaceHere { retention: op.retention, longer_retentions: past.longer, ..before.clone() };
+    if here != before {
         tables::put_namespace_here(ctx.txn, &op.namespace_id, &here);
     }
     let mut keys = Vec::new();
@@ -67,8 +70,12 @@ pub fn change(ctx: &mut Context<'_, '_>, op: &ChangeRetention) -> Decided<answer
         let work = |ctx: &mut Context<'_, '_>| {
             let Some(row) = tables::run(ctx.txn, key.run)? else { return Ok(()) };
             let mut run = Run::new(key.run, row);
-            if key.closed && (archive::waiting::begin(ctx, &here, &mut run) || run.row.retention != op.retention) {
-                change_one(ctx, run, op.retention)?;
+            let (own, closed) = (run.row.retention, run.row.close_time);
+            let wanted = retention::at(&here, closed).unwrap_or(op.retention);
+            let may_shorten = !spares || past.shortens_from.is_some_and(|from| from <= closed);
+            let wanted = if may_shorten { wanted } else { wanted.max(own) };
+            if key.closed && (archive::waiting::begin(ctx, &here, &mut run) || own != wanted) {
+                change_one(ctx, run, wanted)?;
                 ctx.txn.budget.check()?;
                 changed += 1;
             }

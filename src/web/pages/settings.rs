@@ -11,9 +11,7 @@ use proto::temporal::api::namespace::v1::{NamespaceConfig, UpdateNamespaceInfo};
 use proto::temporal::api::operatorservice::v1::{
     AddSearchAttributesRequest, ListSearchAttributesRequest, RemoveSearchAttributesRequest,
 };
-use proto::temporal::api::workflowservice::v1::{
-    CountWorkflowExecutionsRequest, DescribeNamespaceRequest, UpdateNamespaceRequest,
-};
+use proto::temporal::api::workflowservice::v1::{DescribeNamespaceRequest, UpdateNamespaceRequest};
 use statemachine::archive::settings::is_enabled;
 use statemachine::time::nanos_or_zero;
 
@@ -22,7 +20,7 @@ use super::forms::{action, choice, confirmation, drastic, hidden, id_of, questio
 use super::parts::detail;
 use crate::User;
 use crate::api::Api;
-use crate::format::{counted, pascal};
+use crate::format::pascal;
 use crate::input::{self, Fields};
 use crate::notice::done;
 use crate::page::{Page, Tab};
@@ -60,7 +58,7 @@ pub(crate) async fn page(Extension(api): User, Path(namespace): Path<String>) ->
                     (text_field("Description", "description", &info.description, ""))
                     (text_field("Owner", "owner", &info.owner_email, "e-mail address"))
                     (text_field("Retention of closed workflows", "retention", &retention, "3d"))
-                    p.soft { "A shorter retention deletes older closed workflows for good." }
+                    p.soft { "A longer retention applies to all closed workflows, a shorter one to those that close later." }
                 }))
                 (action("add", "Add a search attribute", &link.clone().then("attributes"), html! {
                     (text_field("Name", "name", "", "Amount")) (choice("Type", "kind", &KINDS, "2"))
@@ -116,7 +114,7 @@ pub(crate) async fn change(
     Ok(done("Saved.", &Tab::Settings.link(&namespace)))
 }
 
-/// Returns the question before a shorter retention, with the number of workflows that it deletes at once.
+/// Returns the question before a shorter retention.
 async fn ask_if_shorter(
     api: &Api,
     namespace: &str,
@@ -132,16 +130,13 @@ async fn ask_if_shorter(
     if nanos_or_zero(new) >= nanos_or_zero(old) {
         return Ok(None);
     }
-    let query = format!("CloseTime < {}", everstep_base::clock::now().saturating_sub(nanos_or_zero(new)).max(0));
-    let count = api
-        .count_workflow_executions(CountWorkflowExecutionsRequest { namespace: namespace.into(), query })
-        .await?
-        .count;
     let title = format!("Shorten the retention from {} to {}?", input::duration_text(old), input::duration_text(new));
     let content = html! {
-        p { b { "This deletes " (counted(count, "closed workflow")) " now" }
-            @if is_enabled(&stored) { ", and the others once they are as old. They stay in the archive." }
-            @else { ", for good, and the others once they are as old." }
+        p { b { "Workflows that close from now on are deleted after " (input::duration_text(new)) }
+            @if is_enabled(&stored) { ". They stay in the archive." } @else { ", for good." }
+        }
+        p { "Those that have closed keep their retention. To shorten theirs too, run "
+            code { "everstep namespace apply-retention " (namespace) } "."
         }
         (hidden("form", form))
     };

@@ -43,7 +43,11 @@ fn switch(world: &mut World, random: &mut Random, namespace: String) -> Checked 
     };
     let request = Some(UpdateNamespaceRequest { namespace, config: Some(config), ..Default::default() });
     let archive_root = Some(Root { uri: "s3://archive".into(), id: world.fresh("root") });
-    let answer = world.call(random, SYSTEM, Kind::UpdateNamespace(UpdateNamespace { request, archive_root }))?;
+    let answer = world.call(
+        random,
+        SYSTEM,
+        Kind::UpdateNamespace(UpdateNamespace { request, archive_root, applied_retention: 0 }),
+    )?;
     let Some(answer::Kind::Namespace(changed)) = answer.kind else { return Ok(()) };
     let Some(op) = settings::for_shards(&changed.namespace.unwrap_or_default()).and_then(|op| op.kind) else {
         return Ok(());

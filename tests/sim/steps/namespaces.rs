@@ -10,7 +10,7 @@ use proto::temporal::api::workflowservice::v1::{
 };
 use statemachine::op::{self, op::Kind};
 use statemachine::system::namespace::SYSTEM_NAME;
-use statemachine::time::{HOUR, MINUTE, SECOND, duration, nanos_or_zero};
+use statemachine::time::{HOUR, MINUTE, SECOND, duration, nanos_of, nanos_or_zero};
 use statemachine::{TaskType, tables};
 
 use crate::values::{CUSTOM_ATTRIBUTES, Draw};
@@ -101,7 +101,9 @@ pub fn update(world: &mut World, random: &mut Random) -> Checked {
             delete_bad_binary: draw.maybe(10, |draw| draw.name("bad")).unwrap_or_default(),
             ..Default::default()
         };
-        Kind::UpdateNamespace(op::UpdateNamespace { request: Some(request), archive_root: None })
+        let present = retention.as_ref().map_or(draw.namespace.retention, nanos_of);
+        let applied_retention = if draw.percent(25) { present } else { 0 };
+        Kind::UpdateNamespace(op::UpdateNamespace { request: Some(request), archive_root: None, applied_retention })
     };
     // Even a refused request counts, because a later retry may be accepted.
     call(world, random, make)?;
