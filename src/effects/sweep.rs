@@ -2,13 +2,16 @@
 //! on the leader of the system shard. It proposes the change to each data shard page by page, then marks the shard as
 //! done in the namespace's row. A new leader repeats the pages of an unfinished shard, which is harmless.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use everstep_cluster::{Router, SYSTEM_SHARD, Target, now};
+use everstep_cluster::{Consistency, Router, SYSTEM_SHARD, Target, now};
+use everstep_reads::requests::CountWaiting;
 use proto::everstep::migration::v1::{self as migration, Wake};
 use statemachine::archive::settings::for_shards;
+use statemachine::archive::{self, Backlog, Flush};
 use statemachine::op::{ChangeRetention, DropNamespace, EndSweep, NamespaceMetadata, Op, Resync, answer, op};
 use statemachine::state::{Namespace, Sweep};
 use statemachine::system::sweep::{is_imported, needs_repeat, shards_left};
@@ -30,35 +33,49 @@ const PAGE_DELAY: Duration = Duration::from_millis(5);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Interval between checks for unfinished sweeps, in case a namespace change's Effect was lost.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+const LOG_AGAIN_AFTER: Duration = Duration::from_secs(600);
+/// A deletion waits this long for uploads, before other namespaces have their turn.
+const UPLOAD_TIME: Duration = Duration::from_secs(3);
+
+/// Why a sweep is not complete yet.
+pub(super) enum Unfinished {
+    /// An election, a split or the delay of a deletion, all of which pass by themselves.
+    NotYet,
+    /// A shard has refused an op, or the archive lags. That may last, so it is logged.
+    Stuck(String),
+}
+
+/// The namespaces whose sweeps are stuck: since when, and when that was last logged.
+type Stuck = BTreeMap<String, (Instant, Instant)>;
 
 /// Carries out all unfinished sweeps. Runs while this node leads the system shard.
 pub(super) async fn sweep(router: Arc<Router>, changed: Arc<Notify>) {
+    let mut stuck = Stuck::new();
     loop {
         let lost_at = router.directory.lost_at();
         // After a loss an imported namespace is closed until its repeat, which must not wait for a long sweep.
         tokio::select! {
             biased;
             () = router.directory.until_loss_after(lost_at) => {}
-            () = sweep_once(&router, &changed, lost_at) => {}
+            () = sweep_once(&router, &changed, lost_at, &mut stuck) => {}
         }
     }
 }
 
 /// Begins the repeats that a loss calls for, or else works on the sweeps. Then waits until the rows are worth checking again.
-async fn sweep_once(router: &Arc<Router>, changed: &Notify, lost_at: i64) {
+async fn sweep_once(router: &Arc<Router>, changed: &Notify, lost_at: i64, stuck: &mut Stuck) {
     let mut wait = CHECK_INTERVAL;
     match pending(router, lost_at) {
         Ok(rows) if rows.iter().any(|row| needs_repeat(row, lost_at)) => {
             for row in rows.iter().filter(|row| needs_repeat(row, lost_at)) {
-                repeat(router, row).await;
+                note(stuck, row, repeat(router, row).await);
             }
             wait = RETRY_DELAY;
         }
         Ok(rows) => {
+            stuck.retain(|id, _| rows.iter().any(|row| row.id == *id));
             for row in rows {
-                if !sweep_namespace(router, &row).await {
-                    wait = RETRY_DELAY;
-                }
+                wait = wait.min(note(stuck, &row, sweep_namespace(router, &row).await));
             }
         }
         Err(fault) => {
@@ -67,6 +84,26 @@ async fn sweep_once(router: &Arc<Router>, changed: &Notify, lost_at: i64) {
         }
     }
     let _ = timeout(wait, changed.notified()).await;
+}
+
+/// Logs an attempt that is stuck, and returns the time until the next one. That grows, because each attempt adds to the shards' logs.
+fn note(stuck: &mut Stuck, row: &Namespace, attempt: Result<(), Unfinished>) -> Duration {
+    let why = match attempt {
+        Ok(()) => return CHECK_INTERVAL,
+        Err(Unfinished::NotYet) => return RETRY_DELAY,
+        Err(Unfinished::Stuck(why)) => why,
+    };
+    let (now, is_new) = (Instant::now(), !stuck.contains_key(&row.id));
+    let (since, logged) = stuck.entry(row.id.clone()).or_insert((now, now));
+    if is_new || now - *logged >= LOG_AGAIN_AFTER {
+        *logged = now;
+        tracing::warn!(namespace = name_of(row), why, "a namespace change cannot be applied to its runs; trying again");
+    }
+    ((now - *since) / 4).clamp(RETRY_DELAY, CHECK_INTERVAL)
+}
+
+fn name_of(row: &Namespace) -> &str {
+    row.info.as_ref().map_or(&row.id, |info| &info.name)
 }
 
 /// Returns the namespaces whose sweeps are unfinished or must be repeated.
@@ -85,56 +122,88 @@ fn pending(router: &Router, lost_at: i64) -> Result<Vec<Namespace>, statemachine
 }
 
 /// Has a namespace's sweeps begun again. That opens an imported namespace, so all shards must know of its import first.
-async fn repeat(router: &Arc<Router>, row: &Namespace) {
-    if !is_imported(row) || end_import(router, row, &router.directory.data_shards()).await {
-        propose(router, Target::System, op::Kind::Resync(Resync { namespace_id: row.id.clone() })).await;
+async fn repeat(router: &Arc<Router>, row: &Namespace) -> Result<(), Unfinished> {
+    if is_imported(row) {
+        end_import(router, row, &router.directory.data_shards()).await?;
     }
+    propose(router, Target::System, op::Kind::Resync(Resync { namespace_id: row.id.clone() })).await.map(drop)
 }
 
-/// Tells shards that the namespace's import is finished. Returns whether they all know it, and have no older executions.
-pub(super) async fn end_import(router: &Arc<Router>, row: &Namespace, shards: &[u32]) -> bool {
+/// Tells shards that the namespace's import is finished. After that, they have no older executions.
+pub(super) async fn end_import(router: &Arc<Router>, row: &Namespace, shards: &[u32]) -> Result<(), Unfinished> {
     for &shard in shards {
-        if propose_pages(router, shard, |from| wake(row, Wake { from, ..Default::default() })).await.is_none() {
-            return false;
-        }
+        propose_pages(router, shard, |from| wake(row, Wake { from, ..Default::default() })).await?;
     }
-    true
+    Ok(())
 }
 
-/// Sweeps all shards. Returns whether the sweep is complete.
-async fn sweep_namespace(router: &Arc<Router>, row: &Namespace) -> bool {
-    let Some(sweep) = &row.sweep else { return true };
-    let Some(left) = router.directory.cluster().map(|cluster| shards_left(&cluster, sweep)) else { return false };
-    // Runs that wake send messages to other shards, which refuse them until they know that the import is finished.
-    if sweep.wake.is_some() && !end_import(router, row, &left).await {
-        return false;
-    }
-    // Retention goes on in the shards whose turn comes later, and must spare the runs that are not archived.
-    let archival = for_shards(row).and_then(|op| op.kind).filter(|_| sweep.wake.is_none());
-    for (&shard, kind) in left.iter().zip(archival.iter().cycle()) {
-        if propose(router, Target::Shard(shard), kind.clone()).await.is_none() {
-            return false;
+/// Sweeps all shards.
+async fn sweep_namespace(router: &Arc<Router>, row: &Namespace) -> Result<(), Unfinished> {
+    let Some(sweep) = &row.sweep else { return Ok(()) };
+    let shards_left = || router.directory.cluster().map(|cluster| shards_left(&cluster, sweep));
+    let left = shards_left().ok_or(Unfinished::NotYet)?;
+    if sweep.wake.is_some() {
+        // Runs that wake send messages to other shards, which refuse them until they know that the import is finished.
+        end_import(router, row, &left).await?;
+    } else if let Some(configure) = for_shards(row).and_then(|op| op.kind) {
+        for &shard in left.iter().filter(|_| sweep.drop && sweep.retention != 0) {
+            sweep_shard(router, row, &Sweep { retention: sweep.retention, ..Default::default() }, shard).await?;
+        }
+        // Retention goes on in the shards whose turn comes later, and must spare the runs that are not archived.
+        for &shard in &left {
+            propose(router, Target::Shard(shard), configure.clone()).await?;
+        }
+        if sweep.drop {
+            await_archive(router, row, &left).await?;
         }
     }
     for (at, &shard) in left.iter().enumerate() {
-        if !sweep_shard(router, row, sweep, shard).await {
-            return false;
-        }
+        sweep_shard(router, row, sweep, shard).await?;
         // Marking the last shard as done deletes the namespace itself. Its runs are deleted already.
         if sweep.drop && at + 1 == left.len() && now() < sweep.keep_until {
-            return false;
+            return Err(Unfinished::NotYet);
         }
         let end = EndSweep { namespace_id: row.id.clone(), number: sweep.number, shard };
-        if propose(router, Target::System, op::Kind::EndSweep(end)).await.is_none() {
-            return false;
-        }
+        propose(router, Target::System, op::Kind::EndSweep(end)).await?;
     }
     // A shard may have been split meanwhile.
-    router.directory.cluster().is_some_and(|cluster| shards_left(&cluster, sweep) == left)
+    if shards_left() == Some(left) { Ok(()) } else { Err(Unfinished::NotYet) }
 }
 
-/// Applies the namespace change to one shard, page by page. Returns whether the shard is done.
-pub(super) async fn sweep_shard(router: &Arc<Router>, row: &Namespace, sweep: &Sweep, shard: u32) -> bool {
+/// Has the runs of a deleted namespace uploaded that wait for the archive, which the deletion would otherwise lose.
+async fn await_archive(router: &Arc<Router>, row: &Namespace, shards: &[u32]) -> Result<(), Unfinished> {
+    let (before, end) = (count_waiting(router, row).await?, Instant::now() + UPLOAD_TIME);
+    let flush = archive::Op { namespace_id: row.id.clone(), kind: Some(archive::op::Kind::Flush(Flush {})) };
+    for &shard in shards.iter().filter(|_| before.runs > 0) {
+        propose(router, Target::Shard(shard), op::Kind::Archive(flush.clone())).await?;
+    }
+    let mut left = before;
+    while left.runs > 0 && Instant::now() < end {
+        sleep(UPLOAD_TIME / 20).await;
+        left = count_waiting(router, row).await?;
+    }
+    match left.runs {
+        0 => Ok(()),
+        _ if left != before => Err(Unfinished::NotYet),
+        runs => Err(Unfinished::Stuck(format!(
+            "{runs} closed runs wait for the archive. If its storage is gone for good, run `everstep archive give-up --namespace {}`",
+            name_of(row)
+        ))),
+    }
+}
+
+async fn count_waiting(router: &Arc<Router>, row: &Namespace) -> Result<Backlog, Unfinished> {
+    let count = CountWaiting { namespace_id: row.id.clone(), closed_until: i64::MAX };
+    router.search(count, Consistency::Linearizable, Instant::now() + PROPOSE_TIMEOUT).await.or(Err(Unfinished::NotYet))
+}
+
+/// Applies the namespace change to one shard, page by page.
+pub(super) async fn sweep_shard(
+    router: &Arc<Router>,
+    row: &Namespace,
+    sweep: &Sweep,
+    shard: u32,
+) -> Result<(), Unfinished> {
     let page = |from| {
         let namespace_id = row.id.clone();
         if sweep.drop {
@@ -142,23 +211,25 @@ pub(super) async fn sweep_shard(router: &Arc<Router>, row: &Namespace, sweep: &S
         } else if let Some(closed_since) = sweep.wake {
             wake(row, Wake { from, max: WAKE_PAGE, closed_since })
         } else {
-            let (retention, max) = (sweep.retention, RETENTION_PAGE);
-            op::Kind::ChangeRetention(ChangeRetention { namespace_id, retention, from, max })
+            let (retention, max, past) = (sweep.retention, RETENTION_PAGE, row.past_retention.clone());
+            op::Kind::ChangeRetention(ChangeRetention { namespace_id, retention, from, max, past })
         }
     };
-    let Some(changed) = propose_pages(router, shard, page).await else { return false };
+    let changed = propose_pages(router, shard, page).await?;
     tracing::info!(namespace = row.id, shard, changed, drop = sweep.drop, "namespace change applied to its runs");
-    true
+    Ok(())
 }
 
-/// Proposes the op for each cursor. Returns the number of changed executions, or `None` if a page has failed.
-async fn propose_pages(router: &Arc<Router>, shard: u32, page: impl Fn(Bytes) -> op::Kind) -> Option<u64> {
+/// Proposes the op for each cursor. Returns the number of changed executions.
+async fn propose_pages(router: &Arc<Router>, shard: u32, page: impl Fn(Bytes) -> op::Kind) -> Result<u64, Unfinished> {
     let (mut from, mut changed) = (Bytes::new(), 0);
     loop {
-        let answer::Kind::Sweep(swept) = propose(router, Target::Shard(shard), page(from)).await? else { return None };
+        let Some(answer::Kind::Sweep(swept)) = propose(router, Target::Shard(shard), page(from)).await? else {
+            return Err(Unfinished::Stuck(format!("shard {shard} has not answered with a page")));
+        };
         changed += u64::from(swept.changed);
         if swept.next.is_empty() {
-            return Some(changed);
+            return Ok(changed);
         }
         from = swept.next;
         sleep(PAGE_DELAY).await;
@@ -174,16 +245,40 @@ fn wake(row: &Namespace, page: Wake) -> op::Kind {
     })
 }
 
-pub(super) async fn propose(router: &Arc<Router>, target: Target<'_>, kind: op::Kind) -> Option<answer::Kind> {
+pub(super) async fn propose(
+    router: &Arc<Router>,
+    target: Target<'_>,
+    kind: op::Kind,
+) -> Result<Option<answer::Kind>, Unfinished> {
     let op = Op { kind: Some(kind) };
-    match router.propose(target, op, Instant::now() + PROPOSE_TIMEOUT).await {
-        Ok(committed) => {
-            router.directory.catch_up_with(SYSTEM_SHARD, committed.time).await;
-            committed.answer.kind
+    let committed = router.propose(target, op, Instant::now() + PROPOSE_TIMEOUT).await.map_err(|error| {
+        tracing::debug!(%error, "a step of a namespace sweep was not committed; retrying");
+        Unfinished::NotYet
+    })?;
+    router.directory.catch_up_with(SYSTEM_SHARD, committed.time).await;
+    match committed.answer.kind {
+        Some(answer::Kind::Reject(reject)) => {
+            Err(Unfinished::Stuck(format!("shard {} refuses it: {}", committed.shard, reject.message)))
         }
-        Err(error) => {
-            tracing::debug!(%error, "a step of a namespace sweep was not committed; retrying");
-            None
+        answer => Ok(answer),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stuck_sweep_is_logged_now_and_then_and_tried_less_often() {
+        let (mut stuck, row, mut waits, mut logged) = (Stuck::new(), Namespace::default(), Vec::new(), Vec::new());
+        let begun = Instant::now();
+        while begun.elapsed() < LOG_AGAIN_AFTER + 2 * CHECK_INTERVAL {
+            let wait = note(&mut stuck, &row, Err(Unfinished::Stuck("refused".into())));
+            logged.extend(stuck.values().map(|(_, logged)| *logged));
+            waits.push(wait);
+            sleep(wait).await;
         }
+        logged.dedup();
+        assert_eq!((logged.len(), waits.first(), waits.last()), (2, Some(&RETRY_DELAY), Some(&CHECK_INTERVAL)));
     }
 }
