@@ -1,4 +1,9 @@
-//! Erases workflows from an archive. Every file is searched, because a run may be in one that no stub names.
+//! Erases workflows from an archive.
+//!
+//! The workflows' stubs are removed first, which records an erasure on each of their days, with the workflow's slot. All files of
+//! those days are searched, because a repeated upload leaves a run in two. So an interrupted erasure finds its days again. On other
+//! days, only a file with a run that has never got a stub can have the workflow: that of an interrupted upload, of a time that a
+//! restore has undone, or of a format that did not count stubs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -7,11 +12,13 @@ use chrono::TimeDelta;
 use everstep_base::{blocking, boxed};
 use everstep_cluster::{Consistency, FetchError, Target};
 use everstep_reads::requests::{CountStubs, GetRun};
+use futures::stream::{self, StreamExt};
 use statemachine::Reject;
 use statemachine::archive::{
     EraseFromArchiveRequest, EraseFromArchiveResponse, FileId, Remove, op, settings, start_of, to_op,
 };
 use statemachine::reject::code;
+use statemachine::slot::slot_of;
 use statemachine::state::Namespace;
 use statemachine::time::nanos_of_timestamp;
 use tokio::time::{Instant, sleep};
@@ -19,12 +26,13 @@ use tokio::time::{Instant, sleep};
 use crate::folders::Folders;
 use crate::runs_file::{Head, info, rewrite};
 use crate::verify::check_lone_index;
-use crate::walk::Walk;
-use crate::{Archive, ArchiveError, CALL_TIMEOUT, flush};
+use crate::walk::{Found, Walk};
+use crate::{Archive, ArchiveError, CALL_TIMEOUT, READS_MAX, flush};
 
 /// Workflow ids by run id.
 pub(crate) type Runs = BTreeMap<String, String>;
 
+const BATCH_FILES: usize = 8 * READS_MAX;
 /// A temporary file that has not changed for this long has no writer.
 const ABANDONED_AFTER: TimeDelta = TimeDelta::minutes(10);
 /// A temporary file that is being written changes or disappears within this time.
@@ -63,26 +71,27 @@ impl Archive {
             }
             response.problems = delete_unfinished(&folders, request.first_day).await?;
         }
-        while let Some(found) = walk.next().await? {
-            if found.is_given_up && found.bytes.is_none() {
-                response.given_up.push(folders.path(&folders.runs(found.id)));
-                continue;
+        let slots = BTreeSet::from_iter(request.workflow_ids.iter().map(|id| slot_of(&namespace.id, id).into()));
+        while let Some(mut files) = walk.next(BATCH_FILES, u64::MAX).await? {
+            // Pruning removes stubs without a record of an erasure.
+            if walk.erased.slots.is_disjoint(&slots) && !walk.erased.is_pruned {
+                files.retain(|found| found.row.as_ref().is_none_or(|row| row.stubs < row.runs));
             }
-            let erased = async {
-                if found.is_lone_index(&folders).await? {
-                    return check_lone_index(&folders, &found, false).await.map(|_| Runs::new());
+            let given_up = files.extract_if(.., |found| found.is_given_up && found.bytes.is_none());
+            response.given_up.extend(given_up.map(|found| folders.path(&folders.runs(found.id))));
+            let searches = Vec::from_iter(files.iter().map(|found| wanted_in(&folders, found, &request, closed_until)));
+            let wanted: Vec<_> = stream::iter(searches).buffered(READS_MAX).collect().await;
+            for (found, runs) in files.iter().zip(wanted) {
+                let erased = match runs {
+                    Ok(runs) if !runs.is_empty() => self.erase_runs(&folders, found.id, &runs).await.map(|()| runs),
+                    nothing => nothing,
+                };
+                match erased {
+                    Ok(erased) => response.erased.extend(erased),
+                    Err(error) => response.problems.push(error.into_problem()?),
                 }
-                let runs = wanted_in(&folders, found.id, &request, closed_until).await?;
-                if !runs.is_empty() {
-                    self.erase_runs(&folders, found.id, &runs).await?;
-                }
-                Ok::<_, ArchiveError>(runs)
-            };
-            match erased.await {
-                Ok(erased) => response.erased.extend(erased),
-                Err(error) => response.problems.push(error.into_problem()?),
+                response.files += 1;
             }
-            response.files += 1;
         }
         Ok(EraseFromArchiveResponse { cursor: walk.into_cursor(), ..response })
     }
@@ -166,12 +175,15 @@ async fn delete_unfinished(folders: &Folders<'_>, first_day: u32) -> Result<Vec<
 /// Returns the runs of a file that the request names.
 async fn wanted_in(
     folders: &Folders<'_>,
-    file: FileId,
+    found: &Found,
     request: &EraseFromArchiveRequest,
     closed_until: i64,
 ) -> Result<Runs, ArchiveError> {
+    if found.is_lone_index(folders).await? {
+        return check_lone_index(folders, found, false).await.map(|_| Runs::new());
+    }
     let (entries, wanted) =
-        (Head::read(folders, file).await?.contents.entries, BTreeSet::from_iter(&request.workflow_ids));
+        (Head::read(folders, found.id).await?.contents.entries, BTreeSet::from_iter(&request.workflow_ids));
     let closed = entries
         .iter()
         .filter_map(info)

@@ -19,17 +19,20 @@ pub(crate) struct Erased {
     pub(crate) unrecorded: Vec<String>,
     /// Those that only the storage has, as after a restore.
     unknown: Vec<String>,
+    /// The slots of the workflows whose erasure the shards have recorded.
+    pub(crate) slots: BTreeSet<u32>,
     pub(crate) is_pruned: bool,
 }
 
 impl Archive {
     pub(crate) async fn erased(&self, folders: &Folders<'_>, day: u32) -> Result<Erased, ArchiveError> {
         let mut search = ListErased { namespace_id: folders.namespace.id.clone(), day, ..Default::default() };
-        let mut known = BTreeSet::new();
+        let (mut known, mut slots) = (BTreeSet::new(), BTreeSet::new());
         let pruned_until = loop {
             let page =
                 self.router.search(search.clone(), Consistency::Linearizable, Instant::now() + CALL_TIMEOUT).await?;
             known.extend(page.run_ids);
+            slots.extend(page.slots);
             if page.next.is_empty() {
                 break page.pruned_until;
             }
@@ -40,6 +43,7 @@ impl Archive {
             unrecorded: known.difference(&stored).cloned().collect(),
             unknown: stored.difference(&known).filter(|name| tables::id_bytes(name).is_some()).cloned().collect(),
             names: stored.into_iter().chain(known).collect(),
+            slots,
             is_pruned: start_of(day) < pruned_until,
         })
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use everstep_base::boxed;
 use everstep_cluster::{Committed, Consistency, RouteError, Target};
+use everstep_objectstore::PATIENCE;
 use everstep_reads::requests::CountWaiting;
 use statemachine::Reject;
 use statemachine::archive::{Backlog, Cursor, Flush, FlushArchiveResponse, op, settings, to_op};
@@ -84,7 +85,9 @@ impl Archive {
         Ok(Some(swept))
     }
 
-    pub(crate) async fn backlog(&self, namespace: &Namespace, closed_until: i64) -> Result<Backlog, ArchiveError> {
+    /// Counts the runs that had closed by a time, and wait.
+    #[boxed]
+    pub async fn backlog(&self, namespace: &Namespace, closed_until: i64) -> Result<Backlog, ArchiveError> {
         let count = CountWaiting { namespace_id: namespace.id.clone(), closed_until };
         Ok(self.router.search(count, Consistency::Linearizable, Instant::now() + CALL_TIMEOUT).await?)
     }
@@ -128,10 +131,15 @@ impl Archive {
         if let Some(cursor) = cursor {
             return Ok(cursor);
         }
-        match self.await_uploads(namespace, None).await? {
-            (Backlog { runs: 0, .. }, cursor) => Ok(cursor),
-            (Backlog { runs, .. }, _) => {
-                Err(ArchiveError::Storage(format!("{runs} closed runs are not uploaded yet; try again")))
+        // An outage that begins just now must not end the command.
+        let (end, mut cursor) = (Instant::now() + PATIENCE, None);
+        loop {
+            match self.await_uploads(namespace, cursor).await? {
+                (Backlog { runs: 0, .. }, cursor) => return Ok(cursor),
+                (_, next) if Instant::now() < end => cursor = Some(next),
+                (Backlog { runs, .. }, _) => {
+                    return Err(ArchiveError::Storage(format!("{runs} closed runs are not uploaded yet; try again")));
+                }
             }
         }
     }

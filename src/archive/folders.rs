@@ -19,6 +19,7 @@ use statemachine::state::Namespace;
 use statemachine::tables;
 
 use crate::ArchiveError;
+use crate::runs_file::LargeHeads;
 
 pub(crate) const RUNS: &str = "runs";
 pub(crate) const INDEX: &str = "parquet";
@@ -28,6 +29,7 @@ const RANGE_BYTES_MAX: u64 = 128 << 20;
 
 pub(crate) struct Folders<'a> {
     pub(crate) storage: &'a Storage,
+    pub(crate) large_heads: &'a LargeHeads,
     pub(crate) namespace: &'a Namespace,
     root: &'a Root,
     pub(crate) of_runs: String,
@@ -63,7 +65,11 @@ fn file_name(number: u64, extension: &str) -> String {
 }
 
 impl<'a> Folders<'a> {
-    pub(crate) fn of(storage: &'a Storage, namespace: &'a Namespace) -> Result<Self, ArchiveError> {
+    pub(crate) fn of(
+        storage: &'a Storage,
+        large_heads: &'a LargeHeads,
+        namespace: &'a Namespace,
+    ) -> Result<Self, ArchiveError> {
         let root = namespace.archival.as_ref().and_then(|archival| archival.root.as_ref());
         let (root, config) = root.zip(namespace.config.as_ref()).ok_or(ArchiveError::NoArchive)?;
         let below = |uri: &str| {
@@ -71,7 +77,7 @@ impl<'a> Folders<'a> {
             Ok::<_, ArchiveError>(format!("{folder}/{}", namespace.id).trim_start_matches('/').to_owned())
         };
         let (of_runs, of_indexes) = (below(&config.history_archival_uri)?, below(&config.visibility_archival_uri)?);
-        Ok(Self { storage, namespace, root, of_runs, of_indexes })
+        Ok(Self { storage, large_heads, namespace, root, of_runs, of_indexes })
     }
 
     pub(crate) fn runs(&self, file: FileId) -> String {
@@ -104,10 +110,7 @@ impl<'a> Folders<'a> {
     }
 
     pub(crate) async fn has_runs(&self, file: FileId) -> Result<bool, ArchiveError> {
-        match self.storage.read_range(&self.runs(file), 0..0).await.map_err(ArchiveError::from) {
-            Err(ArchiveError::Damaged(_)) => Ok(true),
-            read => Ok(read?.is_some()),
-        }
+        Ok(self.storage.raw().has(&self.runs(file)).await?)
     }
 
     /// Returns an object's name with the storage's location.
@@ -127,13 +130,22 @@ impl<'a> Folders<'a> {
     pub(crate) async fn read(&self, name: &str, range: Range<u64>) -> Result<Bytes, ArchiveError> {
         let mut parts = Vec::new();
         for start in range.clone().step_by(RANGE_BYTES_MAX as usize) {
-            let Some(part) = self.storage.read_range(name, start..range.end.min(start + RANGE_BYTES_MAX)).await? else {
-                self.check_marker().await?;
-                return Err(self.missing(name));
-            };
-            parts.push(part);
+            let part = self.storage.read_range(name, start..range.end.min(start + RANGE_BYTES_MAX)).await?;
+            parts.push(self.found(name, part).await?);
         }
         Ok(if parts.len() == 1 { parts.swap_remove(0) } else { parts.concat().into() })
+    }
+
+    /// Reads the first bytes of an object that must exist, or all of a shorter one.
+    pub(crate) async fn read_start(&self, name: &str, bytes: u64) -> Result<Bytes, ArchiveError> {
+        self.found(name, self.storage.read_start(name, bytes).await?).await
+    }
+
+    async fn found(&self, name: &str, read: Option<Bytes>) -> Result<Bytes, ArchiveError> {
+        if read.is_none() {
+            self.check_marker().await?;
+        }
+        read.ok_or_else(|| self.missing(name))
     }
 
     /// Fails if this is not the storage in which the archive began, such as an empty mount point or a folder of one node.

@@ -1,12 +1,11 @@
 //! Reads the waiting runs that go into one file.
 
 use everstep_reads::requests::InTime;
-use proto::Message;
 use statemachine::archive::{Settled, Stub, day_of};
 use statemachine::tables::{self, WaitingKey};
-use statemachine::{Fault, Kv, visibility};
+use statemachine::{Fault, Kv};
 
-use crate::new_file::{NewFile, settled};
+use crate::new_file::NewFile;
 use crate::record;
 
 /// Maximum number of runs in a file. A list reads the entries of a whole file at once.
@@ -15,7 +14,7 @@ const RUNS_MAX: usize = 20_000;
 #[derive(Default)]
 pub(crate) struct Gathered {
     pub(crate) file: NewFile,
-    /// The runs that were deleted, or whose namespace archives no more.
+    /// The runs that were deleted.
     pub(crate) released: Vec<Settled>,
     /// Why some run could not be read. It goes on waiting.
     pub(crate) fault: Option<String>,
@@ -25,7 +24,6 @@ pub(crate) struct Gathered {
 
 /// Reads the runs of one namespace and day, from `first` on, until the file has about `bytes_max`.
 pub(crate) fn gather(kv: &dyn Kv, first: WaitingKey, bytes_max: usize, in_time: InTime<'_>) -> Result<Gathered, Fault> {
-    let archives = tables::namespace_here(kv, &tables::id_text(&first.namespace))?.archives;
     let (mut gathered, mut plain, mut encoder) = (Gathered::default(), Vec::new(), snap::raw::Encoder::new());
     let mut entry_bytes = 0;
     for (count, (key, waiting)) in first.page(kv, RUNS_MAX + 1)?.into_iter().enumerate() {
@@ -34,8 +32,8 @@ pub(crate) fn gather(kv: &dyn Kv, first: WaitingKey, bytes_max: usize, in_time: 
             gathered.next = Some(key);
             break;
         }
-        if waiting.is_deleted || !archives {
-            gathered.released.push(settled(key, Stub::default()));
+        if waiting.is_deleted {
+            gathered.released.push(key.settled(Stub::default()));
             continue;
         }
         plain.clear();
@@ -48,9 +46,7 @@ pub(crate) fn gather(kv: &dyn Kv, first: WaitingKey, bytes_max: usize, in_time: 
                 continue;
             }
         };
-        let info = visibility::info_with_priority(&run).encode_to_vec();
-        entry_bytes += info.len();
-        gathered.file.add(key, &run.workflow_id, info.into(), &record);
+        entry_bytes += gathered.file.add(key, &run, &record);
     }
     Ok(gathered)
 }

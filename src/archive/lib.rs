@@ -16,7 +16,9 @@ mod error;
 mod flush;
 mod folders;
 mod gather;
+mod give_up;
 mod index;
+mod kept_matches;
 mod list;
 mod lost;
 mod new_file;
@@ -25,6 +27,8 @@ mod prune;
 mod record;
 mod runs_file;
 mod salvage;
+#[cfg(feature = "testing")]
+mod testing;
 mod upload;
 mod verify;
 mod walk;
@@ -36,6 +40,7 @@ use anyhow::Context;
 pub use error::ArchiveError;
 use everstep_base::{boxed, config};
 use everstep_cluster::{Router, Server};
+pub use everstep_objectstore::patiently;
 use everstep_objectstore::{Keys, Storage};
 use folders::Folders;
 use statemachine::archive::Root;
@@ -48,6 +53,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const STEP_TIME: Duration = Duration::from_secs(5);
 /// Number of runs in one op.
 const PAGE_RUNS: usize = 256;
+/// Maximum number of files for which a list or a command has requests under way. One at a time, a day's files would take ten seconds.
+const READS_MAX: usize = 32;
 /// Maximum number of lists that read the storage at once.
 const LISTS_MAX: usize = 4;
 /// A file ends with the run that reaches this size, or a thirty-second of the node's memory.
@@ -62,6 +69,8 @@ pub struct Archive {
     file_bytes: usize,
     opened: open::Opened,
     lists: Semaphore,
+    kept_matches: kept_matches::KeptMatches,
+    large_heads: runs_file::LargeHeads,
     /// Each of these two is locked while a whole file may be in memory.
     uploading: Mutex<()>,
     maintaining: Mutex<()>,
@@ -78,14 +87,17 @@ impl Archive {
     }
 
     pub fn new(server: Arc<Server>, storage: Option<Storage>, delay: Duration, memory_bytes: usize) -> Arc<Self> {
+        let file_bytes = (memory_bytes / 32).min(FILE_BYTES_MAX);
         Arc::new(Self {
             router: server.router.clone(),
             server,
             storage,
             delay,
-            file_bytes: (memory_bytes / 32).min(FILE_BYTES_MAX),
+            file_bytes,
             opened: open::Opened::new(memory_bytes / 16),
             lists: Semaphore::new(LISTS_MAX),
+            kept_matches: kept_matches::KeptMatches::new(memory_bytes / 32),
+            large_heads: runs_file::LargeHeads::new(file_bytes),
             uploading: Mutex::default(),
             maintaining: Mutex::default(),
         })
@@ -108,7 +120,7 @@ impl Archive {
     }
 
     fn folders<'a>(&'a self, namespace: &'a Namespace) -> Result<Folders<'a>, ArchiveError> {
-        Folders::of(self.storage.as_ref().ok_or(ArchiveError::NoStorage)?, namespace)
+        Folders::of(self.storage.as_ref().ok_or(ArchiveError::NoStorage)?, &self.large_heads, namespace)
     }
 
     /// Fails unless this node reaches the storage in which a namespace's archive is.

@@ -4,8 +4,11 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use everstep_base::blocking;
+use proto::Message;
 use statemachine::archive::{Contents, Entry, File, FileId, Settled, Stub, day_of};
+use statemachine::state::Run;
 use statemachine::tables::{self, WaitingKey};
+use statemachine::visibility;
 
 use crate::ArchiveError;
 use crate::folders::Folders;
@@ -15,26 +18,26 @@ use crate::runs_file::{Encoded, Head, digest};
 #[derive(Default)]
 pub(crate) struct NewFile {
     entries: Vec<Entry>,
+    first_start_time: Option<i64>,
     pub(crate) records: Vec<u8>,
     /// The runs of the entries. Their stubs lack the file, and their offsets count from the first record.
     pub(crate) runs: Vec<Settled>,
 }
 
-pub(crate) fn settled(key: WaitingKey, stub: Stub) -> Settled {
-    let stub = Some(Stub { close_time: key.close_time, ..stub });
-    Settled { slot: key.run.slot.into(), run: key.run.run.to_vec().into(), stub, ..Default::default() }
-}
-
 impl NewFile {
-    /// Adds a run with its entry's `info` and its compressed record.
-    pub(crate) fn add(&mut self, key: WaitingKey, workflow_id: &str, info: Bytes, record: &[u8]) {
+    /// Adds a run with its compressed record. Returns the size of its entry.
+    pub(crate) fn add(&mut self, key: WaitingKey, run: &Run, record: &[u8]) -> usize {
+        let info = Bytes::from(visibility::info_with_priority(run).encode_to_vec());
+        let entry_bytes = info.len();
+        self.first_start_time = Some(self.first_start_time.map_or(run.start_time, |first| first.min(run.start_time)));
         let (offset, bytes, digest) = (self.records.len() as u64, record.len() as u64, digest(record));
         let plain_bytes = snap::raw::decompress_len(record).unwrap_or_default() as u64;
         let stub = Stub { offset, bytes, plain_bytes, digest: digest.clone(), ..Stub::default() };
-        let workflow_hash = tables::workflow_hash(workflow_id).to_vec().into();
-        self.runs.push(Settled { workflow_hash, ..settled(key, stub) });
+        let workflow_hash = tables::workflow_hash(&run.workflow_id).to_vec().into();
+        self.runs.push(Settled { workflow_hash, ..key.settled(stub) });
         self.entries.push(Entry { info, bytes, digest });
         self.records.extend_from_slice(record);
+        entry_bytes
     }
 
     /// Returns the file's objects, its row, and its runs with their stubs. The runs in `erased` are erased in it from the start.
@@ -43,7 +46,7 @@ impl NewFile {
         folders: &Folders<'_>,
         erased: &BTreeSet<String>,
     ) -> Result<(Encoded, File, Vec<Settled>), ArchiveError> {
-        let Self { entries, mut records, mut runs } = self;
+        let Self { entries, first_start_time, mut records, mut runs } = self;
         let times = || runs.iter().filter_map(|run| Some(run.stub.as_ref()?.close_time));
         let (first_close_time, last_close_time) = times().min().zip(times().max()).unwrap_or_default();
         let id = FileId { day: day_of(first_close_time), number: rand::random() };
@@ -55,8 +58,15 @@ impl NewFile {
         for stub in runs.iter_mut().filter_map(|run| run.stub.as_mut()) {
             (stub.file, stub.offset) = (id.number, head.bytes + stub.offset);
         }
-        let file =
-            File { id: Some(id), first_close_time, last_close_time, runs: runs.len() as u32, digest: head.digest() };
+        let file = File {
+            id: Some(id),
+            first_close_time,
+            last_close_time,
+            first_start_time: first_start_time.unwrap_or_default(),
+            runs: runs.len() as u32,
+            stubs: 0,
+            digest: head.digest(),
+        };
         Ok((encoded, file, runs))
     }
 }

@@ -2,6 +2,7 @@
 
 use chrono::TimeDelta;
 use everstep_base::{boxed, clock};
+use futures::future::try_join_all;
 use statemachine::Reject;
 use statemachine::archive::{FileId, PruneArchiveRequest, PruneArchiveResponse, Remove, day_of, op, start_of, to_op};
 use statemachine::state::Namespace;
@@ -9,7 +10,7 @@ use tokio::time::Instant;
 
 use crate::folders::Folders;
 use crate::walk::stored_days;
-use crate::{Archive, ArchiveError, STEP_TIME};
+use crate::{Archive, ArchiveError, READS_MAX, STEP_TIME};
 
 impl Archive {
     #[boxed]
@@ -70,12 +71,13 @@ async fn empty(folders: &Folders<'_>, folder: &str, end: Instant, deleted: &mut 
     // The records of erasures stay, because a restore can bring their runs back.
     let objects = folders.storage.list(folder).await?.into_iter();
     let (records, files): (Vec<_>, Vec<_>) = objects.partition(|object| object.name.contains('/'));
-    for file in files {
+    let names = Vec::from_iter(files.iter().map(|file| format!("{folder}/{}", file.name)));
+    for names in names.chunks(READS_MAX) {
         if *deleted > 0 && Instant::now() >= end {
             return Ok(false);
         }
-        folders.storage.delete(&format!("{folder}/{}", file.name)).await?;
-        *deleted += 1;
+        try_join_all(names.iter().map(|name| folders.storage.delete(name))).await?;
+        *deleted += names.len() as u64;
     }
     folders.storage.raw().delete_unfinished(folder, TimeDelta::zero())?;
     if records.is_empty() {

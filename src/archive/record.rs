@@ -60,23 +60,43 @@ pub(crate) fn decode(record: &[u8], (namespace_id, workflow_id, run_id): (&str, 
 
 #[cfg(test)]
 mod tests {
-    use everstep_reads::{describe, history};
+    use everstep_reads::requests::{GetUpdate, Read};
+    use everstep_reads::{archived, describe, history};
     use statemachine::testing::{Harness, script};
 
     use super::*;
+
+    /// Returns the shard after a script, its workflow `w`, and the record of that.
+    fn archived(lines: &str) -> (MemoryKv, statemachine::workflow::Run, Vec<u8>) {
+        let (mut shard, mut plain) = (None, Vec::new());
+        script::run_in(Harness::default(), lines, |it| {
+            shard = Some((it.kv.clone(), it.run("w").expect("it has begun")))
+        });
+        let (kv, run) = shard.expect("the script has lines");
+        encode(&kv, run.key, &mut plain).expect("no fault");
+        (kv, run, snap::raw::Encoder::new().compress_vec(&plain).expect("it is small"))
+    }
+
+    #[test]
+    fn the_updates_of_a_record_have_the_outcomes_that_they_had_in_the_shard() {
+        let lines = "start\nupdate done\nupdate open\npoll-workflow\ncomplete accept=done respond=done accept=open\nterminate\n";
+        let (kv, run, record) = archived(lines);
+        let (namespace_id, run_id) = (&run.row.namespace_id, &run.row.run_id);
+        let archived = decode(&record, (namespace_id, "w", run_id)).expect("it is a record");
+        for (update_id, is_found) in [("done", true), ("open", true), ("other", false)] {
+            let (namespace_id, workflow_id, update_id) = (namespace_id.clone(), "w".into(), update_id.into());
+            let read = GetUpdate { namespace_id, workflow_id, update_id, ..Default::default() };
+            let expected = read.run(&kv, &|| true).ok();
+            assert_eq!((expected.is_some(), archived::update(&archived, &read).ok()), (is_found, expected));
+        }
+    }
 
     #[test]
     fn a_record_is_read_like_the_run_in_its_shard() {
         let lines = "start callbacks=http://a\nsignal request=r\npoll-workflow\n\
                      complete schedule=a start-timer=t:10s\ndeliver\nterminate\n";
-        let mut shard = None;
-        script::run_in(Harness::default(), lines, |it| {
-            shard = Some((it.kv.clone(), it.run("w").expect("it has begun")))
-        });
-        let (kv, run) = shard.expect("the script has lines");
-        let (namespace_id, mut plain) = (&run.row.namespace_id, Vec::new());
-        encode(&kv, run.key, &mut plain).expect("no fault");
-        let record = snap::raw::Encoder::new().compress_vec(&plain).expect("it is small");
+        let (kv, run, record) = archived(lines);
+        let namespace_id = &run.row.namespace_id;
         let archived = decode(&record, (namespace_id, "w", &run.row.run_id)).expect("it is a record");
 
         let read = |kv: &dyn Kv| {

@@ -17,6 +17,7 @@ use everstep_base::blocking;
 use proto::Message;
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use statemachine::archive::{Contents, Entry, FileId};
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::folders::Folders;
 use crate::{ArchiveError, index};
@@ -26,6 +27,26 @@ const CHECKED_FROM: usize = MAGIC.len() + blake3::OUT_LEN;
 const HEADER_BYTES: usize = CHECKED_FROM + 8;
 /// A larger capacity is damage, and is not read.
 const CAPACITY_MAX: u32 = 64 << 20;
+/// The first request for a head asks for so much. That is one encrypted chunk, and enough for some hundred runs.
+const FIRST_BYTES: u64 = 64 << 10;
+
+/// Limits the memory of the larger heads that are on their way, however many files are read at once.
+pub(crate) struct LargeHeads {
+    /// A permit for each KiB.
+    room: Semaphore,
+    kibibytes_max: usize,
+}
+
+impl LargeHeads {
+    pub(crate) fn new(bytes_max: usize) -> Self {
+        let kibibytes_max = (bytes_max >> 10).max(1);
+        Self { room: Semaphore::new(kibibytes_max), kibibytes_max }
+    }
+
+    async fn room_for(&self, bytes: u64) -> Option<SemaphorePermit<'_>> {
+        self.room.acquire_many(self.kibibytes_max.min(bytes as usize >> 10) as u32).await.ok()
+    }
+}
 
 pub(crate) fn digest(data: &[u8]) -> Bytes {
     Bytes::copy_from_slice(&blake3::hash(data).as_bytes()[..16])
@@ -80,15 +101,20 @@ impl Head {
     async fn read_once(folders: &Folders<'_>, file: FileId) -> Result<Self, ArchiveError> {
         let name = folders.runs(file);
         let damaged = || folders.damaged(&name, "its table of contents was changed, or belongs to another file");
-        let header = folders.read(&name, 0..HEADER_BYTES as u64).await?;
+        let mut start = folders.read_start(&name, FIRST_BYTES).await?;
+        let header = start.first_chunk::<HEADER_BYTES>().copied().ok_or_else(damaged)?;
         let number = |at: usize| header[at..].first_chunk().copied().map_or(0, u32::from_be_bytes);
         let (capacity, length) = (number(CHECKED_FROM), number(CHECKED_FROM + 4));
         if !header.starts_with(MAGIC) || capacity > CAPACITY_MAX || length > capacity {
             return Err(damaged());
         }
-        let bytes = HEADER_BYTES as u64 + u64::from(capacity);
-        let rest = folders.read(&name, HEADER_BYTES as u64..bytes).await?;
-        if checksum(folders, file, &[&header[CHECKED_FROM..], &rest]) != header[MAGIC.len()..CHECKED_FROM] {
+        let (bytes, mut _room) = (HEADER_BYTES as u64 + u64::from(capacity), None);
+        if bytes > FIRST_BYTES {
+            _room = folders.large_heads.room_for(bytes).await;
+            start = folders.read_start(&name, bytes).await?;
+        }
+        let rest = start.get(HEADER_BYTES..bytes as usize).ok_or_else(damaged)?;
+        if checksum(folders, file, &[&header[CHECKED_FROM..], rest]) != header[MAGIC.len()..CHECKED_FROM] {
             return Err(damaged());
         }
         let plain = snap::raw::Decoder::new().decompress_vec(&rest[..length as usize]).map_err(|_| damaged())?;

@@ -6,10 +6,8 @@ use std::ops::Range;
 use bytes::Bytes;
 use everstep_base::blocking;
 use everstep_reads::requests::ListedStub;
-use proto::Message;
 use statemachine::archive::{File, FileId, Settle, op, to_op};
 use statemachine::tables::{self, WaitingKey};
-use statemachine::visibility;
 use tokio::time::Instant;
 
 use crate::folders::{Folders, RUNS, day_folder, parse_number};
@@ -109,7 +107,7 @@ impl Salvage {
         let listed = self.wanted.get(&place.run_id).filter(|_| digest(record) == place.digest)?;
         let key = WaitingKey::new(namespace_id, listed.stub.as_ref()?.close_time, tables::archived_run(&listed.key));
         let run = tables::run(&record::rows(record)?, key.run).ok()?.filter(|run| run.close_time == key.close_time)?;
-        self.found.add(key, &run.workflow_id, visibility::info_with_priority(&run).encode_to_vec().into(), record);
+        self.found.add(key, &run, record);
         self.wanted.remove(&place.run_id).map(drop)
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use everstep_base::{blocking, boxed};
+use futures::future::join_all;
 use statemachine::Reject;
 use statemachine::archive::{Cursor, LostFile, VerifyArchiveRequest, VerifyArchiveResponse};
 use statemachine::state::Namespace;
@@ -11,7 +12,7 @@ use crate::erased::Erased;
 use crate::folders::{Folders, RUNS, given_up};
 use crate::runs_file::{Head, again_if_damaged, digest, info, is_among};
 use crate::walk::{Found, Walk};
-use crate::{Archive, ArchiveError};
+use crate::{Archive, ArchiveError, READS_MAX};
 
 /// Records are read together until they have this size.
 const PART_BYTES: u64 = 8 << 20;
@@ -41,6 +42,14 @@ impl Mode {
     pub(crate) fn saves(self) -> bool {
         matches!(self, Self::Repair | Self::GiveUp)
     }
+}
+
+#[derive(Default)]
+struct Checked {
+    /// The problem of a file that may have lost runs. It is empty if the file was given up.
+    lost: Option<String>,
+    runs: u64,
+    is_repaired: bool,
 }
 
 impl Archive {
@@ -90,33 +99,37 @@ impl Archive {
         let (mut lost, mut paused_at) = (std::mem::take(&mut cursor.lost), None);
         let mut walk = Walk::new(self, folders, cursor, request.first_day).await?;
         walk.repairs = mode == Mode::Repair;
-        while let Some(found) = walk.next().await? {
-            let path = folders.path(&folders.runs(found.id));
+        let path_of = |found: &Found| folders.path(&folders.runs(found.id));
+        while let Some(mut files) = walk.next(READS_MAX, self.file_bytes as u64).await? {
+            let last = files.last().map(|found| found.id).unwrap_or_default();
             if mode == Mode::Check && !std::mem::take(&mut walk.erased.unrecorded).is_empty() {
-                let records = folders.path(&folders.erased_folder(found.id.day));
+                let records = folders.path(&folders.erased_folder(last.day));
                 response.problems.push(format!("{records} lacks records of erasures; `--repair` mends that"));
             }
-            let checked = match mode {
-                Mode::Check | Mode::Repair => {
-                    self.check_file(folders, &found, &walk.erased, mode.saves(), response).await
+            files.retain(|found| request.give_up.is_empty() || request.give_up.contains(&path_of(found)));
+            let checks =
+                Vec::from_iter(files.iter().map(|found| self.check_in_mode(folders, found, &walk.erased, mode)));
+            for (checked, found) in join_all(checks).await.into_iter().zip(files) {
+                response.files += u64::from(found.bytes.is_some() || !found.is_given_up);
+                match checked {
+                    Ok(Checked { lost: problem, runs, is_repaired }) => {
+                        response.runs += runs;
+                        response.repaired += u64::from(is_repaired);
+                        if let Some(problem) = problem.filter(|_| found.row.is_some()) {
+                            lost.push(LostFile {
+                                path: path_of(&found),
+                                file: found.row,
+                                problem,
+                                ..Default::default()
+                            });
+                        }
+                    }
+                    Err(error) => response.problems.push(error.into_problem()?),
                 }
-                _ if !request.give_up.contains(&path) => continue,
-                _ if found.bytes.is_none() => Ok(Some(String::new())),
-                _ => Err(ArchiveError::Damaged(format!(
-                    "{path} is not missing, so it is not given up; run `--repair`, and move it away first"
-                ))),
-            };
-            match checked {
-                Ok(Some(problem)) if found.row.is_some() => {
-                    lost.push(LostFile { file: found.row, path, problem, ..Default::default() });
-                }
-                Ok(_) => {}
-                Err(error) => response.problems.push(error.into_problem()?),
             }
-            response.files += u64::from(found.bytes.is_some() || !found.is_given_up);
             let runs: u64 = lost.iter().flat_map(|lost| &lost.file).map(|file| u64::from(file.runs)).sum();
             if lost.len() >= LOST_FILES_MAX || runs >= LOST_RUNS_MAX {
-                paused_at = Some(found.id);
+                paused_at = Some(last);
                 break;
             }
         }
@@ -131,18 +144,33 @@ impl Archive {
         Ok(walk.into_cursor().or(first_stub).map(|cursor| Cursor { lost, ..cursor }))
     }
 
-    /// Returns the problem of a file that may have lost runs. It is empty if the file was given up.
+    async fn check_in_mode(
+        &self,
+        folders: &Folders<'_>,
+        found: &Found,
+        erased: &Erased,
+        mode: Mode,
+    ) -> Result<Checked, ArchiveError> {
+        match mode {
+            Mode::Check | Mode::Repair => self.check_file(folders, found, erased, mode.saves()).await,
+            _ if found.bytes.is_none() => Ok(Checked { lost: Some(String::new()), ..Checked::default() }),
+            _ => Err(ArchiveError::Damaged(format!(
+                "{} is not missing, so it is not given up; run `--repair`, and move it away first",
+                folders.path(&folders.runs(found.id))
+            ))),
+        }
+    }
+
     async fn check_file(
         &self,
         folders: &Folders<'_>,
         found: &Found,
         Erased { names: erased, is_pruned, .. }: &Erased,
         repair: bool,
-        response: &mut VerifyArchiveResponse,
-    ) -> Result<Option<String>, ArchiveError> {
+    ) -> Result<Checked, ArchiveError> {
         if found.is_given_up && found.bytes.is_none() || found.is_lone_index(folders).await? {
-            response.repaired += u64::from(check_lone_index(folders, found, repair).await?);
-            return Ok(found.is_given_up.then(String::new));
+            let is_repaired = check_lone_index(folders, found, repair).await?;
+            return Ok(Checked { lost: found.is_given_up.then(String::new), runs: 0, is_repaired });
         }
         let problem = |what| Err(ArchiveError::Damaged(format!("{} {what}", folders.path(&folders.runs(found.id)))));
         if *is_pruned && found.row.is_none() {
@@ -153,24 +181,23 @@ impl Archive {
             folders.storage.delete(&format!("{}/{}", folders.erased_folder(found.id.day), given_up(found.id))).await?;
         }
         let head = match again_if_damaged(|| check_runs(folders, found)).await {
-            Err(ArchiveError::Damaged(problem)) if found.row.is_some() => return Ok(Some(problem)),
+            Err(ArchiveError::Damaged(problem)) if found.row.is_some() => {
+                return Ok(Checked { lost: Some(problem), ..Checked::default() });
+            }
             checked => checked?,
         };
         let entries = || head.contents.entries.iter();
-        match check_rest(folders, found, &head, erased).await {
+        let is_repaired = match check_rest(folders, found, &head, erased).await {
             Err(ArchiveError::Damaged(_)) if repair => {
                 let runs = entries().filter_map(info).filter_map(|run| run.execution);
                 let runs = runs.filter(|run| erased.contains(&run.run_id)).map(|run| (run.run_id, run.workflow_id));
                 self.erase_runs(folders, found.id, &runs.collect()).await?;
-                response.repaired += 1;
+                true
             }
-            checked => checked?,
-        }
-        if found.row.is_some() {
-            response.runs +=
-                entries().filter(|entry| !entry.info.is_empty() && !is_among(entry, erased)).count() as u64;
-        }
-        Ok(None)
+            checked => checked.map(|()| false)?,
+        };
+        let runs = entries().filter(|entry| found.row.is_some() && !entry.info.is_empty() && !is_among(entry, erased));
+        Ok(Checked { lost: None, runs: runs.count() as u64, is_repaired })
     }
 }
 

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use everstep_base::clock;
+use futures::future::try_join_all;
 use statemachine::Reject;
 use statemachine::archive::{Cursor, File, FileId, day_of};
 use tokio::time::Instant;
@@ -11,6 +12,8 @@ use tokio::time::Instant;
 use crate::erased::Erased;
 use crate::folders::{Folders, INDEX, RUNS, day_folder, given_up, parse_day, parse_number};
 use crate::{Archive, ArchiveError, STEP_TIME};
+
+const DAYS_AT_ONCE_MAX: usize = 16;
 
 /// What is known of a file before it is read.
 #[derive(Default)]
@@ -30,6 +33,13 @@ impl Found {
     }
 }
 
+/// What the shards and the storage have of a day.
+struct Day {
+    files: BTreeMap<u64, Found>,
+    erased: Erased,
+    strays: Vec<String>,
+}
+
 pub(crate) struct Walk<'a> {
     archive: &'a Archive,
     folders: &'a Folders<'a>,
@@ -37,8 +47,12 @@ pub(crate) struct Walk<'a> {
     first_day: u32,
     end: Instant,
     stored_days: BTreeSet<u32>,
-    /// The newest day that may come after the current one.
+    /// The newest day that may come after those in `days`.
     next_day: Option<u32>,
+    /// The days after the current one that are listed already. The last is the next.
+    days: Vec<Day>,
+    /// How many days are listed next. It grows, because a request that reads whole files does not get beyond its first day.
+    days_at_once: usize,
     /// The files of the current day that are still to come.
     files: BTreeMap<u64, Found>,
     is_cut: bool,
@@ -73,6 +87,8 @@ impl<'a> Walk<'a> {
             end,
             stored_days,
             next_day,
+            days: Vec::new(),
+            days_at_once: 1,
             files,
             is_cut,
             has_begun,
@@ -82,18 +98,30 @@ impl<'a> Walk<'a> {
         })
     }
 
-    /// Returns `None` after the last file, or when this request has worked long enough.
-    pub(crate) async fn next(&mut self) -> Result<Option<Found>, ArchiveError> {
+    /// Returns the next files of one day: at most `count`, and no more once they have `bytes`. Returns `None` after the last file, or
+    /// when this request has worked long enough.
+    pub(crate) async fn next(&mut self, count: usize, bytes: u64) -> Result<Option<Vec<Found>>, ArchiveError> {
         self.is_cut = std::mem::replace(&mut self.has_begun, true) && Instant::now() >= self.end;
-        while !self.is_cut {
-            if let Some((_, found)) = self.files.pop_first() {
-                self.cursor.last = Some(found.id);
-                return Ok(Some(Found { is_given_up: self.erased.names.contains(&given_up(found.id)), ..found }));
-            } else if !self.open_day().await? {
-                break;
-            }
+        if self.is_cut {
+            return Ok(None);
         }
-        Ok(None)
+        while self.files.is_empty() {
+            if self.days.is_empty() {
+                self.list_days().await?;
+            }
+            let Some(Day { files, erased, strays }) = self.days.pop() else { return Ok(None) };
+            (self.files, self.erased) = (files, erased);
+            self.strays.extend(strays);
+        }
+        let (mut batch, mut taken) = (Vec::new(), 0);
+        while batch.len() < count
+            && taken < bytes
+            && let Some((_, found)) = self.files.pop_first()
+        {
+            (self.cursor.last, taken) = (Some(found.id), taken + found.bytes.unwrap_or_default());
+            batch.push(Found { is_given_up: self.erased.names.contains(&given_up(found.id)), ..found });
+        }
+        Ok(Some(batch))
     }
 
     /// Returns where the next request goes on, unless the walk is complete.
@@ -101,40 +129,50 @@ impl<'a> Walk<'a> {
         self.is_cut.then_some(self.cursor)
     }
 
-    async fn open_day(&mut self) -> Result<bool, ArchiveError> {
-        let Some(last_day) = self.next_day else { return Ok(false) };
-        // The rows are read first, because a file is in the storage before a shard knows it.
-        let rows = self.archive.files(self.folders.namespace, last_day).await?;
-        let known = rows.first().and_then(|row| row.id).map(|id| id.day);
-        let day = known.max(self.stored_days.range(..=last_day).last().copied());
-        let Some(day) = day.filter(|day| *day >= self.first_day) else { return Ok(false) };
-        self.next_day = day.checked_sub(1);
-        for row in rows.into_iter().filter(|_| known == Some(day)) {
-            let number = row.id.unwrap_or_default().number;
-            self.file(day, number).row = Some(row);
+    async fn list_days(&mut self) -> Result<(), ArchiveError> {
+        let mut days = Vec::new();
+        while days.len() < self.days_at_once
+            && let Some(last_day) = self.next_day.take()
+        {
+            // The rows are read first, because a file is in the storage before a shard knows it.
+            let rows = self.archive.files(self.folders.namespace, last_day).await?;
+            let known = rows.first().and_then(|row| row.id).map(|id| id.day);
+            let day = known.max(self.stored_days.range(..=last_day).last().copied());
+            if let Some(day) = day.filter(|day| *day >= self.first_day) {
+                self.next_day = day.checked_sub(1);
+                days.push((day, if known == Some(day) { rows } else { Vec::new() }));
+            }
         }
-        self.erased = self.archive.erased(self.folders, day).await?;
+        self.days_at_once = DAYS_AT_ONCE_MAX.min(2 * self.days_at_once);
+        self.days = try_join_all(days.into_iter().rev().map(|(day, rows)| self.list_day(day, rows))).await?;
+        Ok(())
+    }
+
+    async fn list_day(&self, day: u32, rows: Vec<File>) -> Result<Day, ArchiveError> {
+        let found = |number| Found { id: FileId { day, number }, ..Found::default() };
+        let (mut files, mut strays) = (BTreeMap::new(), Vec::new());
+        for row in rows {
+            let number = row.id.unwrap_or_default().number;
+            files.insert(number, Found { row: Some(row), ..found(number) });
+        }
+        let mut erased = self.archive.erased(self.folders, day).await?;
         if self.repairs {
-            self.archive.complete_records(self.folders, day, &mut self.erased).await?;
+            self.archive.complete_records(self.folders, day, &mut erased).await?;
         }
         let resumed = self.cursor.last.filter(|last| last.day == day);
         for folder in self.folders.of_day(day) {
             for object in self.folders.storage.list(&folder).await? {
                 if let Some(number) = parse_number(&object.name, RUNS) {
-                    self.file(day, number).bytes = Some(object.bytes);
+                    files.entry(number).or_insert_with(|| found(number)).bytes = Some(object.bytes);
                 } else if let Some(number) = parse_number(&object.name, INDEX) {
-                    self.file(day, number);
+                    files.entry(number).or_insert_with(|| found(number));
                 } else if object.name.ends_with(INDEX) && resumed.is_none() {
-                    self.strays.push(self.folders.path(&format!("{folder}/{}", object.name)));
+                    strays.push(self.folders.path(&format!("{folder}/{}", object.name)));
                 }
             }
         }
-        self.files.retain(|number, _| resumed.is_none_or(|last| *number > last.number));
-        Ok(true)
-    }
-
-    fn file(&mut self, day: u32, number: u64) -> &mut Found {
-        self.files.entry(number).or_insert_with(|| Found { id: FileId { day, number }, ..Found::default() })
+        files.retain(|number, _| resumed.is_none_or(|last| *number > last.number));
+        Ok(Day { files, erased, strays })
     }
 }
 

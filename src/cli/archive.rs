@@ -11,11 +11,12 @@ use clap::builder::NonEmptyStringValueParser;
 use everstep_backup::format_time;
 use everstep_base::client::ApiChannel;
 use everstep_base::output::Output;
+use everstep_objectstore::PATIENCE;
 use serde_json::json;
 use statemachine::archive::archive_service_client::ArchiveServiceClient;
 use statemachine::archive::{
-    Backlog, EraseFromArchiveRequest, FlushArchiveRequest, PruneArchiveRequest, VerifyArchiveRequest,
-    VerifyArchiveResponse, day_of, start_of,
+    Backlog, EraseFromArchiveRequest, FlushArchiveRequest, GiveUpWaitingForArchiveRequest, PruneArchiveRequest,
+    VerifyArchiveRequest, VerifyArchiveResponse, day_of, start_of,
 };
 
 use super::confirm::Confirm;
@@ -24,8 +25,6 @@ use super::nodes::refusal;
 
 /// A call may read and write a whole file, and the storage gets five minutes for each request.
 const CALL_TIMEOUT: Duration = Duration::from_secs(20 * 60);
-/// A flush gives up if no run is archived for this long.
-const FLUSH_PATIENCE: Duration = Duration::from_secs(60);
 /// A command prints at most this many problems.
 const PROBLEMS_MAX: usize = 10_000;
 
@@ -61,7 +60,7 @@ enum Command {
         #[command(flatten)]
         connection: Connection,
     },
-    /// Erase workflows from the archive's histories and index, for good. Reads the table of contents of every file.
+    /// Erase workflows from the archive's histories and index, for good.
     Erase {
         /// Id of a workflow to erase. Can be repeated.
         #[arg(long, short, value_name = "ID", required = true, value_parser = NonEmptyStringValueParser::new())]
@@ -71,6 +70,15 @@ enum Command {
         run_id: Option<String>,
         #[command(flatten)]
         since: Since,
+        #[command(flatten)]
+        confirm: Confirm,
+        #[command(flatten)]
+        connection: Connection,
+    },
+    /// Give up the closed workflows that wait for a storage which is gone for good. Counts them, and asks first.
+    ///
+    /// Disable the namespace's archival before. Retention, or the namespace's deletion, then deletes them.
+    GiveUp {
         #[command(flatten)]
         confirm: Confirm,
         #[command(flatten)]
@@ -121,6 +129,7 @@ pub(super) async fn run(Args { command, output }: Args) -> anyhow::Result<ExitCo
     let (Command::Flush { connection }
     | Command::Verify { connection, .. }
     | Command::Erase { connection, .. }
+    | Command::GiveUp { connection, .. }
     | Command::Prune { connection, .. }) = &command;
     let service = ArchiveServiceClient::new(connection.open(CALL_TIMEOUT).await?).max_decoding_message_size(usize::MAX);
     let mut client = Client { service, namespace: connection.namespace.clone(), output };
@@ -135,12 +144,13 @@ pub(super) async fn run(Args { command, output }: Args) -> anyhow::Result<ExitCo
         Command::Erase { workflow_id, run_id, since, confirm, .. } => {
             client.erase(workflow_id, run_id.unwrap_or_default(), &since, &confirm).await
         }
+        Command::GiveUp { confirm, .. } => client.give_up_waiting(&confirm).await.map(|()| true),
         Command::Prune { before, confirm, .. } => client.prune(before, &confirm).await.map(|()| true),
     };
     Ok(if is_sound? { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn counted(count: u64, noun: &str) -> String {
+pub(super) fn counted(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
@@ -181,10 +191,7 @@ impl Client {
                 (before, progress) = ((runs, oldest), Instant::now());
             }
             let waiting = format!("{}{}", if is_partial { "at least " } else { "" }, counted(runs, "closed run"));
-            ensure!(
-                progress.elapsed() < FLUSH_PATIENCE,
-                "{waiting} cannot be archived; `everstep cluster status` says why"
-            );
+            ensure!(progress.elapsed() < PATIENCE, "{waiting} cannot be archived; `everstep cluster status` says why");
             eprintln!("Waiting for {waiting}. If that lasts, `everstep cluster status` says why.");
             request.cursor = response.cursor;
         }
@@ -333,6 +340,23 @@ impl Client {
             bail!("nothing was erased");
         }
         Ok(problems.is_empty())
+    }
+
+    async fn give_up_waiting(&mut self, confirm: &Confirm) -> anyhow::Result<()> {
+        let mut call = async |dry_run| {
+            let request = GiveUpWaitingForArchiveRequest { namespace: self.namespace.clone(), dry_run };
+            let response = self.service.give_up_waiting_for_archive(request).await.map_err(refusal)?;
+            anyhow::Ok(response.into_inner().backlog.unwrap_or_default())
+        };
+        let waiting = call(true).await?;
+        if waiting.runs > 0 {
+            confirm
+                .ask(&format!("{}This gives them up: retention deletes them for good.\n", backlog_text(&waiting)))?;
+            while let left @ Backlog { runs: 1.., .. } = call(false).await? {
+                eprint!("{}", backlog_text(&left));
+            }
+        }
+        self.output.print("No closed workflow waits for the archive.\n", &json!({ "runs": waiting.runs }))
     }
 
     async fn prune(&mut self, before_day: u32, confirm: &Confirm) -> anyhow::Result<()> {

@@ -8,7 +8,8 @@ use everstep::node::Node;
 use proto::Message;
 use proto::everstep::archive::v1::archive_service_client::ArchiveServiceClient;
 use proto::everstep::archive::v1::{
-    EraseFromArchiveRequest, FlushArchiveRequest, PruneArchiveRequest, VerifyArchiveRequest, VerifyArchiveResponse,
+    ApplyRetentionRequest, EraseFromArchiveRequest, FlushArchiveRequest, PruneArchiveRequest, VerifyArchiveRequest,
+    VerifyArchiveResponse,
 };
 use proto::temporal::api::common::v1::{Payload, Payloads, WorkflowExecution};
 use proto::temporal::api::enums::v1::ArchivalState::{self, Disabled, Enabled, Unspecified};
@@ -20,8 +21,11 @@ use tonic::{Code, Status};
 
 use crate::support::{Client, node, start_request, terminate, until};
 
+mod days;
+mod leaving;
+
 struct Archived {
-    _node: Node,
+    node: Node,
     directory: TempDir,
     client: Client,
     service: ArchiveServiceClient<Channel>,
@@ -41,13 +45,13 @@ impl Archived {
     /// Starts a node with one shard, which archives only when it is told to.
     async fn new(change: impl FnOnce(&mut Config)) -> Self {
         let directory = testkit::tempdir();
-        let (_node, channel) = node(&directory.path().join("data"), |config| {
+        let (node, channel) = node(&directory.path().join("data"), |config| {
             config.archive.storage = Some(directory.path().join("archive").display().to_string());
             (config.data_shards, config.limits.retention_min) = (1, Duration::ZERO);
             change(config);
         })
         .await;
-        Self { _node, directory, client: Client::new(channel.clone()), service: ArchiveServiceClient::new(channel) }
+        Self { node, directory, client: Client::new(channel.clone()), service: ArchiveServiceClient::new(channel) }
     }
 
     async fn enabled() -> Self {
@@ -106,6 +110,8 @@ impl Archived {
         self.update(NamespaceConfig { workflow_execution_retention_ttl, ..Default::default() })
             .await
             .expect("it is stored");
+        let request = ApplyRetentionRequest { namespace: "default".into(), dry_run: false, retention: 1_000_000 };
+        self.service.clone().apply_retention(request).await.expect("it is applied to the past");
     }
 
     async fn closed_in_cluster(&self) -> i64 {
@@ -279,20 +285,6 @@ async fn settings_that_cannot_work_are_refused() {
         (Enabled, &uri, &uri)
     );
     assert_eq!(refusal(it.set((Enabled, Enabled), &root).await).1, "Cannot update existing archival URI");
-}
-
-#[tokio::test]
-async fn runs_stay_while_the_storage_is_another_until_archival_is_disabled() {
-    let it = Archived::enabled().await;
-    fs_err::rename(it.root().join("archives"), it.directory.path().join("elsewhere")).expect("it moves");
-    it.shorten_retention().await;
-    it.close("a").await;
-    assert!(refusal(it.flush().await).1.contains("must be the same folder or bucket on all nodes"));
-    assert_eq!((it.closed_in_cluster().await, files_below(&it.root(), "runs").len()), (1, 0));
-    it.set((Disabled, Disabled), "").await.expect("it is disabled");
-    assert!(refusal(it.flush().await).1.contains("archival is disabled"));
-    until(|| async { it.closed_in_cluster().await == 0 }).await;
-    assert_eq!(refusal(it.describe("a", "").await).0, Code::NotFound);
 }
 
 #[tokio::test]

@@ -22,13 +22,16 @@ def check_queries(bucket, histories):
 
 
 def test_the_manual_works_as_written(tmp_path, bucket):
-    enable, listing, describe, show, flush, verify, erase, prune = COMMANDS
+    enable, listing, describe, show, flush, verify, erase, prune, disable, give_up = COMMANDS
     with Shop(tmp_path / "shop").dev(bucket, f"{ORDERS} --archive s3://company-archive/everstep") as shop:
         histories = asyncio.run(shop.place(range(20)))
         shown = shop.run(show)
         assert "must be s3://company-archive/everstep" in shop.run(f"{enable} --history-uri s3://other", code=1)
         shop.run(enable)
         shop.update("--retention 1s")
+        assert "confirm with --yes" in shop.run("everstep namespace apply-retention orders", code=1)
+        assert asyncio.run(shop.count()) == 20
+        assert "get the retention of 1s" in shop.run("everstep namespace apply-retention orders --yes")
         asyncio.run(shop.await_retention())
 
         assert set(re.findall(r"order-(\d+)", shop.run(listing))) == set(map(str, range(0, 20, 3)))
@@ -44,6 +47,10 @@ def test_the_manual_works_as_written(tmp_path, bucket):
         assert bucket.query(f"{VIEW} SELECT count(*) AS n FROM runs WHERE workflow_id = 'order-17'") == [{"n": 0}]
         assert "deleted 0 objects" in shop.run(f"{prune} --yes")
         assert "is intact: 19 runs" in shop.run(verify)
+
+        assert "disable its archival first" in shop.run(give_up, code=1)
+        shop.run(disable)
+        assert "No closed workflow waits" in shop.run(give_up)
 
         assert "is an archive" in run("everstep backup list --storage s3://company-archive/everstep", bucket, code=1)
         name = next(name for name in bucket.sizes("everstep") if name.endswith(".runs"))
@@ -71,6 +78,7 @@ def test_an_import_keeps_the_archival(tmp_path, bucket):
         assert list((tmp_path / "old").rglob("*.runs")), "the source's archive is flushed"
         histories |= asyncio.run(target.place(range(3, 6)))
         target.update("--retention 1s")
+        target.run("everstep namespace apply-retention orders --yes")
 
         async def check():
             await target.await_retention()

@@ -3,14 +3,16 @@
 use std::future::Future;
 
 use everstep_archive::ArchiveError;
+use everstep_base::blocking;
 use everstep_base::client::MIGRATION_CLIENT;
-use everstep_reads::requests::Read;
+use everstep_reads::requests::{GetUpdate, Read, UpdateProgress};
 use proto::temporal::api::namespace::v1::NamespaceConfig;
 use proto::temporal::api::workflowservice::v1::{
     ListArchivedWorkflowExecutionsRequest, ListArchivedWorkflowExecutionsResponse,
 };
-use statemachine::archive::{Root, settings};
+use statemachine::archive::{Root, only_archived, settings};
 use statemachine::reject::code;
+use statemachine::workflow::run::missing;
 use statemachine::{Reject, Rule, state};
 use tokio::time::{Instant, timeout_at};
 
@@ -76,7 +78,8 @@ pub(super) async fn read_instead<T, R: Read>(
         return Err(error);
     }
     let deadline = call.until(CALL_TIMEOUT);
-    let rows = in_time(deadline, frontend.archive.open(namespace, ids, deadline)).await?.ok_or(error)?;
+    let rows = in_time(deadline, frontend.archive.open(namespace, ids, deadline)).await?;
+    let rows = rows.ok_or_else(|| missing(ids.0, ids.1))?;
     Ok(read.run(&*rows, &|| true)?)
 }
 
@@ -93,22 +96,20 @@ pub(super) async fn read<T, R: Read + Clone>(
     }
 }
 
-/// Explains why a run that clients can read was not found for a change, if it is only in the archive.
-pub(super) async fn explain(
+/// Reads an update in the archive, if `error` says that its run is only there.
+pub(super) async fn update_instead(
     frontend: &Frontend,
     namespace: &state::Namespace,
-    ids: (&str, &str),
+    read: &GetUpdate,
     error: ApiError,
     deadline: Instant,
-) -> ApiError {
-    let may_be_archived = namespace.archival.is_some() && is_not_found(&error);
-    if !may_be_archived
-        || !frontend.archive.stub(namespace, ids, deadline).await.is_ok_and(|found| found.stub.is_some())
-    {
-        return error;
+) -> Result<UpdateProgress, ApiError> {
+    if !matches!(&error, ApiError::Reject(reject) if *reject == only_archived()) {
+        return Err(error);
     }
-    Reject::not_found("the run is only in the archive, where it can be read, or erased with `everstep archive erase`")
-        .into()
+    let opened = frontend.archive.open(namespace, (&read.workflow_id, &read.run_id), deadline);
+    let rows = in_time(deadline, opened).await?.ok_or_else(|| missing(&read.workflow_id, &read.run_id))?;
+    Ok(blocking::in_place(|| everstep_reads::archived::update(&*rows, read))?)
 }
 
 pub async fn list(
@@ -124,7 +125,7 @@ pub async fn list(
     let (request, deadline) = (&call.message, call.until(CALL_TIMEOUT));
     let after = open_token(frontend, &namespace, &request.next_page_token)?;
     let position = (page_size(frontend, &namespace, request.page_size), after.as_ref());
-    let page = in_time(deadline, frontend.archive.list(&namespace, &request.query, position, deadline)).await?;
+    let page = frontend.archive.list(&namespace, &request.query, position, deadline).await?;
     let next_page_token = seal_token(frontend, &namespace, page.next.into())?;
     Ok(ListArchivedWorkflowExecutionsResponse { executions: page.executions, next_page_token })
 }

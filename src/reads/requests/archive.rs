@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use prost::bytes::Bytes;
 use statemachine::Kv;
-use statemachine::archive::{Backlog, File, FileId, Stub, file_of};
-use statemachine::tables::{self, StubKey, Table, WaitingKey, prefix_end};
+use statemachine::archive::{Backlog, File, FileId, Stub, file_of, find_stub};
+use statemachine::tables::{self, RunKey, StubKey, Table, WaitingKey, prefix_end};
 
 use super::{
     ArchiveFiles, Cost, CountStubs, CountWaiting, ErasedRuns, FindStubs, FoundStub, GetStub, InTime, ListArchiveFiles,
-    ListErased, ListedStub, Read, Search, StubCount, StubPage,
+    ListErased, ListWaiting, ListedStub, Read, Search, StubCount, StubPage, WaitingRuns,
 };
 use crate::Decided;
 use crate::page::out_of_time;
@@ -27,13 +27,7 @@ impl Read for GetStub {
     const COST: Cost = Cost::Long;
 
     fn run(&self, rows: &dyn Kv, _: InTime<'_>) -> Decided<Self::Output> {
-        let found = match StubKey::new(&self.namespace_id, &self.workflow_id, &self.run_id) {
-            Some(key) => key.get(rows)?.map(|stub| (tables::id_text(&key.run.run), stub)),
-            None if !self.run_id.is_empty() => None,
-            None => {
-                tables::latest_stub(rows, &self.namespace_id, &self.workflow_id)?.filter(|(_, stub)| !stub.is_deleted)
-            }
-        };
+        let found = find_stub(rows, &self.namespace_id, (&self.workflow_id, &self.run_id))?;
         Ok(found.map(|(run_id, stub)| FoundStub { run_id, stub: Some(stub) }).unwrap_or_default())
     }
 }
@@ -111,6 +105,23 @@ impl Search for CountWaiting {
     }
 }
 
+impl Read for ListWaiting {
+    type Output = WaitingRuns;
+    const COST: Cost = Cost::Long;
+
+    fn run(&self, rows: &dyn Kv, _: InTime<'_>) -> Decided<Self::Output> {
+        let first = WaitingKey::new(&self.namespace_id, 0, RunKey::NONE);
+        let page = first.page(rows, PAGE_RUNS_MAX.min(self.max as usize))?;
+        Ok(WaitingRuns { runs: page.into_iter().map(|(key, _)| key.settled(Stub::default())).collect() })
+    }
+}
+
+impl Search for ListWaiting {
+    fn merge(&self, one: Self::Output, other: Self::Output) -> Self::Output {
+        WaitingRuns { runs: one.runs.into_iter().chain(other.runs).take(self.max as usize).collect() }
+    }
+}
+
 /// Returns the key up to which two shards' pages are both complete.
 fn common_end(one: Bytes, other: Bytes) -> Bytes {
     [one, other].into_iter().filter(|next| !next.is_empty()).min().unwrap_or_default()
@@ -127,7 +138,11 @@ impl Read for ListErased {
         rows.scan(prefix.as_slice().max(&self.from), &prefix_end(&prefix), &mut |key, _| {
             match page.run_ids.len() {
                 PAGE_RUNS_MAX => page.next = key.to_vec().into(),
-                _ => page.run_ids.push(tables::id_text(&tables::archived_run(key).run)),
+                _ => {
+                    let RunKey { slot, run } = tables::archived_run(key);
+                    page.run_ids.push(tables::id_text(&run));
+                    page.slots.push(slot.into());
+                }
             }
             page.next.is_empty()
         })?;
@@ -140,6 +155,7 @@ impl Search for ListErased {
     fn merge(&self, one: Self::Output, other: Self::Output) -> Self::Output {
         ErasedRuns {
             run_ids: [one.run_ids, other.run_ids].concat(),
+            slots: [one.slots, other.slots].concat(),
             next: common_end(one.next, other.next),
             pruned_until: one.pruned_until.max(other.pruned_until),
         }

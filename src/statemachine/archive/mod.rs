@@ -4,7 +4,7 @@
 //!   a run closes ─► waiting row ─► the leader uploads a file (`src/archive`) ─► Settle: a stub replaces the waiting row
 //! ```
 //!
-//! Retention deletes no run that has a waiting row.
+//! Retention deletes no run that has a waiting row. The row stays if archival is disabled, and a namespace's deletion waits for it.
 
 pub mod remove;
 mod requeue;
@@ -14,12 +14,13 @@ pub mod waiting;
 pub use proto::everstep::archive::v1::*;
 
 use crate::op::{Done, answer};
-use crate::reject::Decided;
+use crate::reject::{Decided, Stop};
 use crate::state::NamespaceHere;
 use crate::tables::{self, StubKey};
 use crate::time::DAY;
 use crate::workflow::Run;
-use crate::{Context, Effect, Reject};
+use crate::workflow::run::missing;
+use crate::{Context, Effect, Fault, Kv, Reject, Rule};
 
 pub fn to_op(namespace_id: &str, kind: op::Kind) -> crate::op::Op {
     crate::op::Op {
@@ -39,6 +40,39 @@ pub fn start_of(day: u32) -> i64 {
 /// Returns the file that has an archived run.
 pub fn file_of(stub: &Stub) -> FileId {
     FileId { day: day_of(stub.close_time), number: stub.file }
+}
+
+/// Returns the stub of a run, or without a run id that of the workflow's latest archived run, with its run id.
+pub fn find_stub(kv: &dyn Kv, namespace_id: &str, ids: (&str, &str)) -> Result<Option<(String, Stub)>, Fault> {
+    let (workflow_id, run_id) = ids;
+    Ok(match StubKey::new(namespace_id, workflow_id, run_id) {
+        Some(key) => key.get(kv)?.map(|stub| (tables::id_text(&key.run.run), stub)),
+        None if !run_id.is_empty() => None,
+        None => tables::latest_stub(kv, namespace_id, workflow_id)?.filter(|(_, stub)| !stub.is_deleted),
+    })
+}
+
+/// Returns the error for a run that retention has deleted, but that clients can still read. Its code is that for any closed run.
+pub fn only_archived() -> Reject {
+    Reject::not_found("the run is only in the archive, where it can be read, or erased with `everstep archive erase`")
+}
+
+/// Returns why a shard lacks a run. `ids` are the workflow id and the run id, which may be empty.
+pub fn why_missing(kv: &dyn Kv, namespace_id: &str, ids: (&str, &str)) -> Stop {
+    let has_archive = tables::namespace_here(kv, namespace_id).map(|here| here.archival_version != 0);
+    match has_archive.and_then(|has_archive| Ok(has_archive && find_stub(kv, namespace_id, ids)?.is_some())) {
+        Ok(true) => only_archived().into(),
+        Ok(false) => missing(ids.0, ids.1).into(),
+        Err(fault) => fault.into(),
+    }
+}
+
+/// Like [`why_missing`], for an op.
+pub(crate) fn refuse_missing(ctx: &Context<'_, '_>, namespace_id: &str, ids: (&str, &str)) -> Stop {
+    match ctx.has(Rule::ArchivedRunsAreNamed) {
+        true => why_missing(ctx.txn, namespace_id, ids),
+        false => missing(ids.0, ids.1).into(),
+    }
 }
 
 pub(crate) fn decide(ctx: &mut Context<'_, '_>, op: &Op) -> Decided<answer::Kind> {

@@ -8,6 +8,7 @@ use super::{Archival, Configure, Root, op, to_op};
 use crate::reject::Decided;
 use crate::state::Namespace;
 use crate::state::migration::Stage;
+use crate::system::namespace::is_deleted;
 use crate::{Context, Reject, Rule};
 
 const FOLDER_BYTES_MAX: usize = 500;
@@ -34,11 +35,17 @@ pub fn has_uri(config: &NamespaceConfig) -> bool {
     !config.history_archival_uri.is_empty() || !config.visibility_archival_uri.is_empty()
 }
 
+/// Returns whether runs that close now are archived.
+pub fn archives(row: &Namespace) -> bool {
+    row.config.as_ref().is_some_and(is_enabled) && !is_deleted(row)
+}
+
 /// Returns the op that tells a data shard whether to archive. The copies of an unfinished import are not archived.
 pub fn for_shards(row: &Namespace) -> Option<crate::op::Op> {
     let is_own = row.migration.is_none_or(|migration| migration.stage() == Stage::Sealed);
-    let version = row.archival.as_ref().filter(|_| is_own)?.version;
-    Some(to_op(&row.id, op::Kind::Configure(Configure { version, is_enabled: is_enabled(row.config.as_ref()?) })))
+    // A deletion waits for the uploads, so it must first end the supply of new runs, as if archival were disabled.
+    let version = row.archival.as_ref().filter(|_| is_own)?.version.saturating_add(is_deleted(row).into());
+    Some(to_op(&row.id, op::Kind::Configure(Configure { version, is_enabled: archives(row) })))
 }
 
 /// Returns the folder that a URI names, relative to the root and without slashes at its ends.

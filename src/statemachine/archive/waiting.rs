@@ -1,6 +1,6 @@
 //! The wait of a closed run for the archive.
 
-use super::{Settle, Settled, Stub, Waiting};
+use super::{File, Settle, Settled, Stub, Waiting};
 use crate::op::{SweepAnswer, answer};
 use crate::reject::Decided;
 use crate::state::NamespaceHere;
@@ -58,38 +58,54 @@ pub(super) fn restore_deadline(ctx: &mut Context<'_, '_>, key: WaitingKey, row: 
 pub(super) fn settle(ctx: &mut Context<'_, '_>, namespace_id: &str, op: &Settle) -> Decided<answer::Kind> {
     let here = tables::namespace_here(ctx.txn, namespace_id)?;
     let file = op.file.as_ref().filter(|_| here.archival_version != 0 && !here.dropped);
-    if let Some(file) = file {
-        tables::put_archive_file(ctx.txn, namespace_id, file);
+    let is_summarized = ctx.has(Rule::ArchiveFileSummaries);
+    if let Some(file) = file.filter(|_| !is_summarized) {
+        tables::put_archive_file(ctx.txn, namespace_id, &File { first_start_time: 0, stubs: 0, ..file.clone() });
     }
     let first = op.from.first_chunk().copied().map_or(0, u32::from_be_bytes);
     let runs = op.runs.get(first as usize..).unwrap_or_default();
+    let mut has_stub = Vec::new();
     let handled = paging::each_item(ctx, runs, |ctx, settled| {
-        let (run, stub) = parts(settled).ok_or_else(|| Reject::invalid_argument("this is no run of an archive"))?;
-        let key = WaitingKey::new(namespace_id, stub.close_time, run);
-        let stored =
-            StubKey { namespace_id, workflow: settled.workflow_hash.as_ref().try_into().unwrap_or_default(), run };
-        let Some(row) = key.get(ctx.txn)? else {
-            // A repair has copied the run's record out of a damaged file.
-            let is_moved = |old: &Stub| file.is_some() && old.close_time == stub.close_time && old.file != stub.file;
-            if let Some(old) = stored.get(ctx.txn)?.filter(is_moved) {
-                stored.put(ctx.txn, &Stub { is_deleted: old.is_deleted, ..stub.clone() });
-            }
-            return Ok(());
-        };
-        if file.is_some() {
-            stored.put(ctx.txn, &Stub { is_deleted: row.is_deleted, ..stub.clone() });
-        } else if !row.is_deleted {
-            if here.archives {
-                return Ok(());
-            }
-            take_back(ctx, key)?;
-        }
-        key.delete(ctx.txn);
-        restore_deadline(ctx, key, &row);
+        has_stub.push(settle_one(ctx, (namespace_id, &here), settled, file.is_some())?);
         Ok(())
     })?;
+    if let Some(file) = file.filter(|_| is_summarized) {
+        let mut row = tables::archive_file(ctx.txn, namespace_id, file)?.unwrap_or_else(|| file.clone());
+        row.stubs = row.stubs.saturating_add(has_stub.iter().take(handled).filter(|has| **has).count() as u32);
+        tables::put_archive_file(ctx.txn, namespace_id, &row);
+    }
     let next = if handled < runs.len() { (first + handled as u32).to_be_bytes().to_vec() } else { Vec::new() };
     Ok(answer::Kind::Sweep(SweepAnswer { next: next.into(), changed: handled as u32 }))
+}
+
+/// Returns whether the run has got a stub for the file.
+fn settle_one(
+    ctx: &mut Context<'_, '_>,
+    (namespace_id, here): (&str, &NamespaceHere),
+    settled: &Settled,
+    has_file: bool,
+) -> Decided<bool> {
+    let (run, stub) = parts(settled).ok_or_else(|| Reject::invalid_argument("this is no run of an archive"))?;
+    let key = WaitingKey::new(namespace_id, stub.close_time, run);
+    let stored = StubKey { namespace_id, workflow: settled.workflow_hash.as_ref().try_into().unwrap_or_default(), run };
+    let Some(row) = key.get(ctx.txn)? else {
+        // A repair has copied the run's record out of a damaged file.
+        let is_moved = |old: &Stub| has_file && old.close_time == stub.close_time && old.file != stub.file;
+        let Some(old) = stored.get(ctx.txn)?.filter(is_moved) else { return Ok(false) };
+        stored.put(ctx.txn, &Stub { is_deleted: old.is_deleted, ..stub.clone() });
+        return Ok(true);
+    };
+    if has_file {
+        stored.put(ctx.txn, &Stub { is_deleted: row.is_deleted, ..stub.clone() });
+    } else if !row.is_deleted {
+        if here.archives {
+            return Ok(false);
+        }
+        take_back(ctx, key)?;
+    }
+    key.delete(ctx.txn);
+    restore_deadline(ctx, key, &row);
+    Ok(has_file)
 }
 
 fn parts(settled: &Settled) -> Option<(RunKey, &Stub)> {

@@ -8,7 +8,7 @@
 //! | ArchiveErased  | day u64, slot u16, run 16                                       | empty   |
 
 use proto::Message;
-use proto::everstep::archive::v1::{File, Stub, Waiting};
+use proto::everstep::archive::v1::{File, Settled, Stub, Waiting};
 
 use super::rows::{decode, read, read_all};
 use super::{KeyReader, KeyWriter, RunKey, Table, first_row, id_bytes, id_text, id_time, prefix_end};
@@ -66,6 +66,12 @@ impl WaitingKey {
 
     pub fn delete(&self, txn: &mut Txn<'_>) {
         txn.delete(self.encode());
+    }
+
+    /// Returns how an op names this run, with its stub.
+    pub fn settled(&self, stub: Stub) -> Settled {
+        let stub = Some(Stub { close_time: self.close_time, ..stub });
+        Settled { slot: self.run.slot.into(), run: self.run.run.to_vec().into(), stub, ..Default::default() }
     }
 
     /// Returns the oldest waiting run of each namespace.
@@ -161,9 +167,18 @@ fn files_of_day(namespace_id: &str, day: u64) -> KeyWriter {
     archive_prefix(Table::ArchiveFile, namespace_id).u64(day)
 }
 
+fn file_key(namespace_id: &str, file: &File) -> Vec<u8> {
+    let id = file.id.unwrap_or_default();
+    files_of_day(namespace_id, id.day.into()).u64(id.number).done()
+}
+
+/// Returns the stored row with a file's id.
+pub fn archive_file(kv: &dyn Kv, namespace_id: &str, file: &File) -> Result<Option<File>, Fault> {
+    read(kv, "archive file row", &file_key(namespace_id, file))
+}
+
 pub fn put_archive_file(txn: &mut Txn<'_>, namespace_id: &str, row: &File) {
-    let id = row.id.unwrap_or_default();
-    txn.put(files_of_day(namespace_id, id.day.into()).u64(id.number).done(), row.encode_to_vec());
+    txn.put(file_key(namespace_id, row), row.encode_to_vec());
 }
 
 /// Returns the files of the newest day up to `last_day` that has any.

@@ -4,7 +4,7 @@
 //! archival on|off [version=2]    tells the shard whether the namespace archives
 //! upload [none]                  ends the wait of all runs, with a file or without one
 //! unarchive [wf=w]               deletes the stubs of a workflow, or all stubs and files
-//! archived w                     prints the waiting runs, and the stub of the workflow's latest run
+//! archived w [stubs]             prints the waiting runs, the stub of the workflow's latest run, and the files' counts of stubs
 //! ```
 
 use super::script::{Script, Words};
@@ -16,14 +16,12 @@ use crate::tables::{self, WaitingKey};
 /// Returns the op that settles at most `max` of a namespace's waiting runs, from `first` on. Without a file it releases them.
 pub fn settle(kv: &dyn Kv, first: WaitingKey, max: usize, file: Option<u64>) -> Kind {
     let settled = |(key, _): (WaitingKey, _)| Settled {
-        slot: key.run.slot.into(),
-        run: key.run.run.to_vec().into(),
         workflow_hash: tables::workflow_hash(
             &tables::run(kv, key.run).expect("no fault").unwrap_or_default().workflow_id,
         )
         .to_vec()
         .into(),
-        stub: Some(Stub { close_time: key.close_time, file: file.unwrap_or_default(), ..Stub::default() }),
+        ..key.settled(Stub { file: file.unwrap_or_default(), ..Stub::default() })
     };
     let runs = first.page(kv, max).expect("no fault").into_iter().map(settled).collect();
     let file = file.map(|number| File {
@@ -61,7 +59,11 @@ pub(super) fn step(script: &mut Script, verb: &str, words: &Words<'_>) -> bool {
             let waiting = oldest().map_or(0, |first| first.page(kv, usize::MAX).expect("no fault").len());
             let stub = tables::latest_stub(kv, &id, words.pairs[0].0).expect("no fault");
             let stub = stub.map_or("none", |(_, stub)| if stub.is_deleted { "deleted" } else { "stored" });
-            let files = tables::archive_files(kv, &id, u32::MAX).expect("no fault").len();
+            let files = tables::archive_files(kv, &id, u32::MAX).expect("no fault");
+            if words.has("stubs") {
+                script.say(&format!("stubs={}", files.iter().map(|file| file.stubs).sum::<u32>()));
+            }
+            let files = files.len();
             script.say(&format!("waiting={waiting} files={files} stub={stub}"));
             return true;
         }

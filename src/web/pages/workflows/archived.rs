@@ -56,8 +56,10 @@ pub(crate) async fn page(
             }
             (older(&link(&namespace).with("query", &search.query), &found.next_page_token))
         },
-        // Keep the form, so that the user can correct the query.
-        Err(status) if status.code() == Code::InvalidArgument => html! { p.note role="alert" { (status.message()) } },
+        // Keep the form, so that the user can correct or narrow the query.
+        Err(status) if matches!(status.code(), Code::InvalidArgument | Code::DeadlineExceeded) => {
+            html! { p.note role="alert" { (status.message()) } }
+        }
         Err(status) => return Err(status.into()),
     };
     let body = html! {
