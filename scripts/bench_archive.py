@@ -2,6 +2,7 @@
 
 `size` archives many runs on one node, and looks at its disk and at the bucket.
 `cpu` loads two clusters of three nodes at the same time, and counts their CPU until retention has deleted every run.
+`latency` lists and erases in an encrypted archive of made-up files, while each request to the bucket takes 30 ms more.
 """
 
 import argparse
@@ -17,20 +18,28 @@ import sys
 import tempfile
 import time
 from collections.abc import Iterator
+from datetime import UTC, datetime, timedelta
 
 from bench_fleet import Server, everstep, measure, median, ratio, table
 from bench_limits import cpu_ms, peak_mb
 from bench_soak import megabytes
 from bucket import NAME, Bucket, bucket_in
+from temporalio.api.workflowservice.v1 import ListArchivedWorkflowExecutionsRequest
 from temporalio.client import Client
+from temporalio.service import RPCError
 
 # A node compacts a quiet shard, and then drops its log, in rounds of two minutes.
 SETTLE_SECONDS = 420
+LATENCY_SECONDS = 0.03
 
 
 def run(server: Server, line: str) -> str:
+    return run_at(server.addresses.split(",")[0], line)
+
+
+def run_at(address: str, line: str) -> str:
     words = [os.environ["EVERSTEP"] if word == "everstep" else word for word in line.split()]
-    return subprocess.check_output([*words, "--address", server.addresses.split(",")[0]], text=True)
+    return subprocess.check_output([*words, "--address", address], text=True)
 
 
 @contextlib.contextmanager
@@ -123,16 +132,82 @@ def cpu(key: pathlib.Path, rounds: int, seconds: int) -> None:
     print(table(["three nodes with", "CPU ms of a workflow", "ratio"], rows), end="")
 
 
+async def list_archived(address: str, query: str, size: int, pages: int) -> str:
+    """Reads up to so many pages, and returns the number of their runs, or the error."""
+    service, runs = (await Client.connect(address)).workflow_service, 0
+    request = ListArchivedWorkflowExecutionsRequest(namespace="default", query=query, page_size=size)
+    try:
+        for _ in range(pages):
+            page = await service.list_archived_workflow_executions(request, timeout=timedelta(seconds=10))
+            runs, request.next_page_token = runs + len(page.executions), page.next_page_token
+            if not page.next_page_token:
+                break
+    except RPCError as error:
+        return error.status.name
+    return f"{runs} runs"
+
+
+async def close_a_workflow(address: str, workflow_id: str) -> None:
+    client = await Client.connect(address)
+    await (await client.start_workflow("Order", id=workflow_id, task_queue="nobody")).terminate()
+
+
+def with_latency(bucket: Bucket, address: str, workflow_id: str) -> dict[str, str]:
+    """Returns the median seconds of three rounds, and the requests of the last, for each kind of work."""
+    day = f"'{datetime.now(UTC) - timedelta(days=2):%Y-%m-%d}T00:00:00Z' AND SearchPrecision = 'Day'"
+    every, results = sys.maxsize, {}
+    lists = {
+        "one day: the first page of 100": (f"CloseTime = {day}", 100, 1),
+        "one day: all pages of 1,000": (f"CloseTime = {day}", 1000, every),
+        "one day: all pages of 100": (f"CloseTime = {day}", 100, every),
+        "one day, ORDER BY WorkflowId: all pages of 100": (f"CloseTime = {day} ORDER BY WorkflowId", 100, every),
+        "one day by StartTime: all pages of 1,000": (f"StartTime = {day}", 1000, every),
+        "all days, ORDER BY StartTime DESC: the first page": ("ORDER BY StartTime DESC", 100, 1),
+        "all days, ORDER BY WorkflowId: the first page": ("ORDER BY WorkflowId", 100, 1),
+    }
+    bucket.before = lambda _: time.sleep(LATENCY_SECONDS)
+    for name in [*lists, "erase a workflow"]:
+        reports = []
+        for number in range(3):
+            if name not in lists:
+                asyncio.run(close_a_workflow(address, f"{workflow_id}-{number}"))
+            asked, began = len(bucket.requests), time.monotonic()
+            if name in lists:
+                found = asyncio.run(list_archived(address, *lists[name]))
+            else:
+                found = run_at(address, f"everstep archive erase --yes -w {workflow_id}-{number}").split(".")[0]
+            reports.append({"seconds": time.monotonic() - began})
+        results[name] = f"{median(reports, 'seconds'):.2f} s, {len(bucket.requests) - asked} requests; {found}"
+    bucket.before = lambda _: False
+    return results
+
+
+def latency(bucket: Bucket, key: pathlib.Path, days: int, runs: int) -> None:
+    command = [os.environ["ARCHIVE_FILES"], str(key.with_name("data")), f"s3://{NAME}/latency", str(key), str(runs)]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as node:
+        assert node.stdin and node.stdout
+        address, columns = node.stdout.readline().strip(), {}
+        run_at(address, "temporal operator namespace update --namespace default --history-archival-state enabled")
+        for count in (days // 10, days):
+            print(count, file=node.stdin, flush=True)
+            files = int(node.stdout.readline())
+            columns[f"{files} files"] = with_latency(bucket, address, f"order-{count}")
+    tenth, whole = columns.values()
+    print(table([f"{runs} runs in a file", *columns], [[name, tenth[name], whole[name]] for name in whole]), end="")
+
+
 def main() -> None:
     formatter = argparse.RawDescriptionHelpFormatter
     parser = argparse.ArgumentParser(prog="scripts/bench-archive", description=__doc__, formatter_class=formatter)
-    parser.add_argument("what", choices=["size", "cpu"])
+    parser.add_argument("what", choices=["size", "cpu", "latency"])
     parser.add_argument("--runs", type=int, default=1_000_000, help="for size")
     parser.add_argument("--rounds", type=int, default=7, help="for cpu")
     parser.add_argument("--seconds", type=int, default=20, help="of load in a round")
+    parser.add_argument("--days", type=int, default=365, help="for latency, which also measures a tenth of them")
+    parser.add_argument("--file-runs", type=int, default=10, help="for latency: the runs in a file")
     args = parser.parse_args()
-    if min(args.runs, args.rounds, args.seconds) < 1:
-        parser.error("the numbers must be positive")
+    if min(args.runs, args.rounds, args.seconds, args.file_runs) < 1 or args.days < 30:
+        parser.error("the numbers must be positive, and --days at least 30")
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
     with tempfile.TemporaryDirectory() as folder, bucket_in(pathlib.Path(folder)) as bucket:
         os.environ.update(bucket.environment())
@@ -140,6 +215,8 @@ def main() -> None:
         subprocess.check_output([os.environ["EVERSTEP"], "encryption", "new-key", key])
         if args.what == "size":
             size(bucket, key, args.runs)
+        elif args.what == "latency":
+            latency(bucket, key, args.days, args.file_runs)
         else:
             cpu(key, args.rounds, args.seconds)
 

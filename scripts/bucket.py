@@ -30,9 +30,11 @@ class Bucket:
     port: int
     relay_port: int
     requests: list[Request] = field(default_factory=list)
-    # The relay calls these before and after S3 has done a request. If one returns True, the client gets a 503.
+    # The relay calls these before and after S3 has done a request. If one returns True, the client is refused.
     before: Callable[[Request], object] = lambda _: False
     after: Callable[[Request], object] = lambda _: False
+    # The status of those refusals, which come with a web page, like a gateway's.
+    status: int = 503
 
     def environment(self) -> dict[str, str]:
         """Returns the variables with which a node reaches the bucket through the relay."""
@@ -76,13 +78,13 @@ def relay_of(bucket: Bucket) -> type[http.server.BaseHTTPRequestHandler]:
             body, request = self.rfile.read(length), Request(self.command, self.path, self.client_address[1])
             bucket.requests.append(request)
             if len(body) < length or bucket.before(request):
-                return self.send_error(503)
+                return self.send_error(bucket.status)
             with contextlib.closing(http.client.HTTPConnection("127.0.0.1", bucket.port, timeout=60)) as connection:
                 connection.request(self.command, self.path, body, dict(self.headers))
                 response = connection.getresponse()
                 body = response.read()
             if response.status < 500 and bucket.after(request):
-                return self.send_error(503)
+                return self.send_error(bucket.status)
             self.send_response_only(response.status)
             for name, value in response.getheaders():
                 if name.lower() != "transfer-encoding":
@@ -131,6 +133,8 @@ def bucket_in(folder: pathlib.Path) -> Iterator[Bucket]:
         subprocess.Popen(command, stdout=log, stderr=log, cwd=folder) as server,
         http.server.ThreadingHTTPServer(("127.0.0.1", bucket.relay_port), relay_of(bucket)) as relay,
     ):
+        # A node opens many connections at once, and one that finds the queue full waits for a second.
+        relay.socket.listen(128)
         threading.Thread(target=relay.serve_forever, daemon=True).start()
         try:
             wait_until(is_writable, 120, server)
