@@ -6,6 +6,8 @@ x-node: &node
   image: everstep:0.5.0
   pull_policy: never
   restart: on-failure
+  # Only this machine and these containers reach the ports.
+  environment: { EVERSTEP_INSECURE: "true" }
   healthcheck: { test: [CMD, /usr/bin/everstep, health], interval: 5s, start_period: 30s }
 
 services:
@@ -27,6 +29,12 @@ services:
     configs: [{ source: node-3, target: /config }]
     volumes: [node-3:/var/lib/everstep]
     ports: ["127.0.0.1:7235:7233"]
+  # Founds the cluster if all volumes are empty, and changes nothing otherwise.
+  init:
+    image: everstep:0.5.0
+    pull_policy: never
+    command: [init, --config, /config]
+    configs: [{ source: node-1, target: /config }]
   prometheus:
     image: prom/prometheus
     volumes: ["./monitoring/prometheus.yml:/etc/prometheus/prometheus.yml:ro", "./monitoring/alerts.yml:/etc/prometheus/alerts.yml:ro"]

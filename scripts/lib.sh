@@ -12,9 +12,9 @@ unset CARGO_BUILD_TARGET
 PYTHON=$EVERSTEP_CACHE/venv/bin/python
 mkdir -p "$EVERSTEP_CACHE"
 
-# The releases from which the tests upgrade, with their commits.
-declare -A RELEASES=([0.2.0]=af03e47 [0.3.0]=fbd2b6a)
-LATEST_RELEASE=0.3.0
+# The release from which a rolling upgrade works, and its commit.
+LATEST_RELEASE=0.4.0
+RELEASE_COMMIT=d60da9c
 
 say() { printf '%s\n' "$*"; }
 heading() { printf '\n== %s\n' "$*"; }

@@ -55,7 +55,7 @@ def cluster(everstep: str, nodes: int, limit_mib: int) -> Iterator[tuple[dict[st
                 f'peers = [{members}]\n[log]\nlevel = "error"\n[listen]\n'
                 + "".join(f'{name} = "{address}"\n' for name, address in listen.items())
             )
-            command = [everstep, "server", "--config", str(config), "--stop-on-stdin-eof"]
+            command = [everstep, "server", "--init", "--config", str(config), "--stop-on-stdin-eof"]
             pids.append(stack.enter_context(running(command, stdin=subprocess.PIPE)).pid)
         status = [everstep, "cluster", "status", "--address", peers[0]]
         wait_until(lambda: subprocess.run(status, capture_output=True, check=False).returncode == 0, 60)

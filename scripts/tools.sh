@@ -86,7 +86,7 @@ check_tools() {
     [[ " $* " != *" $step"* ]] || cargo "$step" --version >/dev/null 2>&1 || lacking+=("cargo $step: see https://rustup.rs")
   done
   if [[ " $* " =~ \ (released|upgrade|deploy)\  ]]; then
-    for commit in "${RELEASES[@]}"; do has_commit "$commit" || lacking+=("the release $commit: run \`git fetch --unshallow\`"); done
+    has_commit "$RELEASE_COMMIT" || lacking+=("the release $RELEASE_COMMIT: run \`git fetch --unshallow\`")
   fi
   if [[ " $* " =~ \ (cluster|manual)\  ]]; then
     with_own_mounts true 2>/dev/null || lacking+=("the right to create namespaces with unshare, for the steps cluster and manual")

@@ -92,7 +92,8 @@ class Cluster:
     def start(self, node: int, program: str) -> None:
         log = (self.folder / f"{node}.log").open("ab")
         command = [program, "server", "--config", str(self.folder / f"{node}.toml")]
-        self.processes[node] = subprocess.Popen(command, stdout=log, stderr=log)
+        environment = os.environ | {"EVERSTEP_INIT": "true"}
+        self.processes[node] = subprocess.Popen(command, stdout=log, stderr=log, env=environment)
         self.programs[node] = program
 
     def await_start(self, node: int) -> None:
@@ -128,23 +129,15 @@ def data_format(program: str, address: str) -> int:
     return int(json.loads(run([program, "cluster", "status", "--json", "--address", address]))["format"])
 
 
-def can_scrub(program: str) -> bool:
-    """Version 0.1.0 cannot compare replicas."""
-    return "scrub" in run([program, "cluster", "--help"])
-
-
 def newest_format(program: str) -> int:
-    """Versions before 0.3.0 do not print their formats."""
-    if formats := re.search(r"data formats \d+-(\d+)", run([program, "version"])):
-        return int(formats[1])
-    return 2 if can_scrub(program) else 1
+    formats = re.search(r"data formats \d+-(\d+)", run([program, "version"]))
+    if not formats:
+        raise RuntimeError(f"{program} does not print its data formats")
+    return int(formats[1])
 
 
 def scrub(cluster: Cluster, label: str) -> None:
     """Compares the digests of all replicas. Fails unless every shard is equal on every node."""
-    if not all(can_scrub(program) for program in cluster.programs.values()):
-        print(f"{label}: replicas are not compared, because a node's version cannot", flush=True)
-        return
     command = [cluster.programs[1], "cluster", "scrub", "--address", cluster.peer[1]]
     done = subprocess.run(command, check=False, capture_output=True, text=True, timeout=120)
     if done.returncode != 0 or done.stdout.count("equal on the nodes 1, 2, 3") != SHARDS:
@@ -156,7 +149,7 @@ def check_who_answers(cluster: Cluster) -> None:
     """Fails unless a newer program that is given an older node's address gets the status from a newer node."""
     nodes = sorted(NODES, key=lambda node: newest_format(cluster.programs[node]))
     older, newer = cluster.programs[nodes[0]], cluster.programs[nodes[-1]]
-    if newest_format(newer) > max(newest_format(older), 3):
+    if newest_format(newer) > newest_format(older):
         status = json.loads(run([newer, "cluster", "status", "--json", "--address", cluster.peer[nodes[0]]]))
         if cluster.programs[status["answered_by"]] != newer:
             raise RuntimeError(f"an older node has answered: {status}")
@@ -235,14 +228,6 @@ def refuses(cluster: Cluster, node: int, program: str) -> str:
     return cluster.end_of_log(node).splitlines()[-1]
 
 
-def check_export_is_refused(cluster: Cluster, new: str) -> None:
-    """Fails unless the new program refuses to move a namespace out of version 0.3.0, which could lose messages."""
-    servers = ["--address", cluster.api[1], "--to", cluster.api[2], "--namespace", "default"]
-    answer = run([new, "export", "finish", "--allow-partial-seal", *servers])
-    if "upgrade its nodes first" not in answer:
-        raise RuntimeError(f"an export from the older version was not refused: {answer}")
-
-
 async def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--old", required=True)
@@ -280,8 +265,6 @@ async def start(cluster: Cluster, nodes: Sequence[int], program: str) -> None:
 async def upgrade(cluster: Cluster, old: str, new: str, kills: bool) -> bool:
     """Replaces the program three times, and then switches to the new program's format."""
     await start(cluster, NODES, old)
-    if newest_format(old) == 3 < newest_format(new):
-        await asyncio.to_thread(check_export_is_refused, cluster, new)
     stop = asyncio.Event()
     loaded = asyncio.create_task(load(cluster, stop))
     await asyncio.sleep(CALM)
@@ -289,6 +272,7 @@ async def upgrade(cluster: Cluster, old: str, new: str, kills: bool) -> bool:
     await roll(cluster, old, "back", kills)
     await roll(cluster, new, "upgrade again", kills)
     address = cluster.peer[1]
+    print(await asyncio.to_thread(run, [new, "config", "set", "features.format_switch", "false", "--address", address]))
     before = data_format(new, address)
     print(await asyncio.to_thread(run, [new, "cluster", "upgrade", "--address", address]))
     after = data_format(new, address)

@@ -18,12 +18,16 @@ const UNITS: [(&str, &[&str]); 7] = [
 const EXAMPLES: &str = "such as \"250ms\", \"10s\" or \"1h30m\"";
 
 pub fn parse(text: &str) -> Result<Duration, String> {
+    if text.split(|letter: char| !letter.is_alphabetic()).any(|unit| unit == "M") {
+        return Err(format!("`{text}`: M may mean months or minutes: write days, such as 30d, or min"));
+    }
     let nanos = in_go_format(text).and_then(|text| statemachine::duration::parse(&text).ok());
     let nanos = nanos.ok_or_else(|| format!("`{text}` is not a duration, {EXAMPLES}"))?;
     Ok(Duration::from_nanos(nanos.unsigned_abs()))
 }
 
-/// Parses a duration on the command line, where a number alone means seconds.
+/// Parses how long a command waits or measures, where a number alone means seconds. Never use this for how long something is kept
+/// or valid: whoever writes `90` there may mean days.
 pub fn parse_argument(text: &str) -> Result<Duration, String> {
     match text.trim().parse::<f64>().map(Duration::try_from_secs_f64) {
         Ok(Ok(seconds)) if i64::try_from(seconds.as_nanos()).is_ok() => Ok(seconds),
@@ -88,7 +92,9 @@ mod tests {
         for (text, millis) in cases {
             assert_eq!(parse(text), Ok(Duration::from_millis(millis)), "{text}");
         }
-        for text in ["", "5", "s", "1x", "-1s", "1..5s", "99999999999999999999h", "1 30s", "s 1", "1m s", "+1s"] {
+        for text in
+            ["", "5", "s", "1x", "-1s", "1..5s", "99999999999999999999h", "1 30s", "s 1", "1m s", "+1s", "6M", "1 M 2d"]
+        {
             assert!(parse(text).is_err(), "{text}");
         }
     }

@@ -48,11 +48,11 @@ async fn flush(
 ) -> Result<service::FlushArchiveResponse, ApiError> {
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
     let may_be_idle = !settings::archives(&namespace) && call.message.cursor.is_none();
-    if may_be_idle && frontend.archive.backlog(&namespace, i64::MAX).await?.runs == 0 {
+    if may_be_idle && frontend.archive.get().backlog(&namespace, i64::MAX).await?.runs == 0 {
         let why = "the namespace's archival is disabled: no closed workflow waits, and later ones are not archived";
         return Err(Reject::failed_precondition(why).into());
     }
-    Ok(patiently(frontend.archive.flush(&namespace, call.message.cursor)).await?)
+    Ok(patiently(frontend.archive.get().flush(&namespace, call.message.cursor)).await?)
 }
 
 async fn verify(
@@ -63,7 +63,7 @@ async fn verify(
     if call.message.repair || !call.message.give_up.is_empty() {
         require_writable(frontend)?;
     }
-    Ok(patiently(frontend.archive.verify(&namespace, call.message)).await?)
+    Ok(patiently(frontend.archive.get().verify(&namespace, call.message)).await?)
 }
 
 async fn erase(
@@ -81,7 +81,7 @@ async fn erase(
         return Err(Reject::invalid_argument("a run id must be a UUID, and goes with one workflow id").into());
     }
     require_writable(frontend)?;
-    Ok(patiently(frontend.archive.erase(&namespace, request)).await?)
+    Ok(patiently(frontend.archive.get().erase(&namespace, request)).await?)
 }
 
 async fn prune(
@@ -90,7 +90,7 @@ async fn prune(
 ) -> Result<service::PruneArchiveResponse, ApiError> {
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
     require_writable(frontend)?;
-    Ok(patiently(frontend.archive.prune(&namespace, call.message)).await?)
+    Ok(patiently(frontend.archive.get().prune(&namespace, call.message)).await?)
 }
 
 async fn give_up(
@@ -101,7 +101,7 @@ async fn give_up(
     frontend.router.read(Target::System, call.until(CALL_TIMEOUT)).await?;
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
     require_writable(frontend)?;
-    let backlog = Some(frontend.archive.give_up_waiting(&namespace, call.message.dry_run).await?);
+    let backlog = Some(frontend.archive.get().give_up_waiting(&namespace, call.message.dry_run).await?);
     Ok(service::GiveUpWaitingForArchiveResponse { backlog })
 }
 

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use everstep_auth::{Access, Authenticator, Caller, Credentials, Grant, Refusal, Scope};
+use everstep_auth::{Access, Authentication, Caller, Credentials, Grant, Refusal, Scope};
 use everstep_base::audit::AuditLog;
 use everstep_base::listener::Client;
 use http::Request;
@@ -21,7 +21,7 @@ use super::refused_change;
 /// Decides which clients may call an RPC. Without an authenticator, every client may call every RPC.
 #[derive(Clone)]
 pub struct Authorization {
-    authenticator: Option<Arc<Authenticator>>,
+    authentication: Authentication,
     audit: Option<Arc<AuditLog>>,
     message_bytes_max: usize,
 }
@@ -46,13 +46,13 @@ pub fn unchecked() -> ApiError {
 
 impl Authorization {
     pub fn new(parts: &ApiParts) -> Self {
-        let (authenticator, audit) = (parts.authenticator.clone(), parts.audit.clone());
-        Self { authenticator, audit, message_bytes_max: parts.config.frontend.message_bytes_max }
+        let (authentication, audit) = (parts.authentication.clone(), parts.audit.clone());
+        Self { authentication, audit, message_bytes_max: parts.config.frontend.message_bytes_max }
     }
 
     /// Authorizes a request using only the keys that this node already has, and attaches the [`Grant`] to the request.
     pub fn admit<B>(&self, request: &mut Request<B>) -> Result<(), NotAdmitted> {
-        let Some(authenticator) = &self.authenticator else { return Ok(()) };
+        let Some(authenticator) = self.authentication.current() else { return Ok(()) };
         let access = Access::of(request.uri().path());
         if access.scope == Scope::Open {
             return Ok(());
@@ -63,14 +63,14 @@ impl Authorization {
 
     /// Returns the name of a known caller.
     pub fn name_of<B>(&self, request: &Request<B>) -> Option<String> {
-        Some(self.authenticator.as_ref()?.authenticate(&credentials(request)).ok()?.name.clone())
+        Some(self.authentication.current()?.authenticate(&credentials(request)).ok()?.name.clone())
     }
 
     /// Makes the final decision on a request that [`Self::admit`] refused. An unknown API key or signing key may just
     /// be new, so it is looked up at its source first. Refusals are logged, and a known caller's refused changes are
     /// audited.
     pub async fn decide(&self, mut request: Request<Body>, first: NotAdmitted) -> Result<Request<Body>, ApiError> {
-        let decided = match (first, &self.authenticator) {
+        let decided = match (first, self.authentication.current()) {
             (NotAdmitted::Unidentified(Refusal::Unknown(_)), Some(authenticator)) => {
                 let (access, credentials) = (Access::of(request.uri().path()), credentials(&request));
                 let caller = authenticator.search(&credentials).await;

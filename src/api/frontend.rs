@@ -6,8 +6,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use everstep_archive::Archive;
-use everstep_auth::{Access, Authenticator, Grant, Refusal};
+use everstep_archive::CurrentArchive;
+use everstep_auth::{Access, Authentication, Grant, Refusal};
 use everstep_base::audit::{self, AuditLog};
 use everstep_base::config::{Config, LiveConfig};
 use everstep_base::listener::Client;
@@ -52,11 +52,10 @@ pub struct ApiParts {
     pub server: Arc<Server>,
     pub namespaces: Arc<Namespaces>,
     pub matching: Matching,
-    pub archive: Arc<Archive>,
+    pub archive: Arc<CurrentArchive>,
     pub config: Arc<Config>,
     pub memory: Arc<Memory>,
-    /// `None` if authentication is off, so that every client may do everything.
-    pub authenticator: Option<Arc<Authenticator>>,
+    pub authentication: Authentication,
     /// `None` if no audit log is configured.
     pub audit: Option<Arc<AuditLog>>,
 }
@@ -66,7 +65,7 @@ pub struct Frontend {
     pub server: Arc<Server>,
     pub namespaces: Arc<Namespaces>,
     pub matching: Matching,
-    pub archive: Arc<Archive>,
+    pub archive: Arc<CurrentArchive>,
     /// The node's file, for the keys that are not live.
     pub config: Arc<Config>,
     pub live: Arc<LiveConfig>,
@@ -74,7 +73,7 @@ pub struct Frontend {
     pub quotas: Quotas,
     pub admission: Admission,
     pub stored_usage: StoredUsage,
-    authenticator: Option<Arc<Authenticator>>,
+    authentication: Authentication,
     pub(crate) audit: Option<Arc<AuditLog>>,
     pub(crate) registrations: Registrations,
     tokens: OnceLock<Tokens>,
@@ -85,7 +84,7 @@ pub type Namespace = Arc<state::Namespace>;
 
 impl Frontend {
     pub fn new(parts: ApiParts) -> Self {
-        let ApiParts { router, server, namespaces, matching, archive, config, memory, authenticator, audit } = parts;
+        let ApiParts { router, server, namespaces, matching, archive, config, memory, authentication, audit } = parts;
         let live = router.directory.live.clone();
         let quotas = Quotas::new(live.clone());
         Self {
@@ -100,7 +99,7 @@ impl Frontend {
             quotas,
             admission: Admission::default(),
             stored_usage: StoredUsage::default(),
-            authenticator,
+            authentication,
             audit,
             registrations: Registrations::default(),
             tokens: OnceLock::new(),
@@ -120,8 +119,11 @@ impl Frontend {
 
     /// Returns true if the request's API key was revoked while the request was waiting.
     pub fn is_revoked(&self, grant: Option<&Grant>, received: Instant) -> bool {
-        let (Some(authenticator), Some(grant)) = (&self.authenticator, grant) else { return false };
-        received.elapsed() >= RECHECK_AFTER && authenticator.is_revoked(grant.caller())
+        if received.elapsed() < RECHECK_AFTER {
+            return false;
+        }
+        // A request without a grant has begun before authentication was switched on.
+        self.authentication.current().is_some_and(|it| grant.is_none_or(|grant| it.is_revoked(grant.caller())))
     }
 
     /// Replaces the result of a read request with a retryable error if its API key was revoked meanwhile. The client's
@@ -132,7 +134,7 @@ impl Frontend {
         received: Instant,
         result: Result<M, ApiError>,
     ) -> Result<M, ApiError> {
-        match self.is_revoked(grant.filter(|grant| grant.is_for_reading()), received) {
+        match grant.is_some_and(Grant::is_for_reading) && self.is_revoked(grant, received) {
             true => Err(unchecked()),
             false => result,
         }
@@ -158,7 +160,7 @@ impl Frontend {
     }
 
     fn is_granted<T>(&self, call: &Call<T>, allows: impl FnOnce(&Grant) -> bool) -> bool {
-        call.extensions.get::<Grant>().map_or(!self.config.auth.required, allows)
+        call.extensions.get::<Grant>().map_or_else(|| !self.authentication.is_required(), allows)
     }
 
     /// Refuses a caller who lacks the role for this request in the namespace. The error is the same whether or not the

@@ -8,7 +8,7 @@ use statemachine::{Fault, Reject};
 
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveError {
-    #[error("this node has no `archive.storage`, which archival needs on every node")]
+    #[error("this node has no `archive.storage`: see `everstep cluster policy`")]
     NoStorage,
     #[error("the namespace has no archive: enable its history archival first")]
     NoArchive,

@@ -10,6 +10,7 @@
 //! A run is archived at least once, because a new leader or a restored cluster repeats an upload. A record never moves, so the
 //! stubs of every restored moment stay true.
 
+mod current;
 mod erase;
 mod erased;
 mod error;
@@ -37,6 +38,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+pub use current::CurrentArchive;
 pub use error::ArchiveError;
 use everstep_base::{boxed, config};
 use everstep_cluster::{Router, Server};

@@ -12,13 +12,14 @@ use anyhow::Context;
 use bytes::Bytes;
 use everstep_base::config::{Auth, Login};
 use http::HeaderValue;
+use parking_lot::RwLock;
 use proto::everstep::key::v1 as stored;
 use statemachine::time::SECOND;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tonic::async_trait;
 
-use super::login::client_secret;
+use super::login::{LoginProvider, session_secret};
 use super::session::{SessionKey, is_session};
 use super::tokens::{Purpose, Tokens};
 use super::{Caller, Refusal, api_key, key_set};
@@ -52,7 +53,36 @@ pub struct Credentials {
     pub certificate: Option<Arc<str>>,
 }
 
+/// The authenticator that is in force on a node. Clones share it, so that a new policy reaches every port at once.
+#[derive(Clone, Default)]
+pub struct Authentication(Arc<RwLock<Option<Arc<Authenticator>>>>);
+
+impl Authentication {
+    /// Returns `None` if authentication is off, so that every client may do everything.
+    pub fn current(&self) -> Option<Arc<Authenticator>> {
+        self.0.read().clone()
+    }
+
+    pub fn is_required(&self) -> bool {
+        self.0.read().is_some()
+    }
+
+    pub fn set(&self, authenticator: Option<Arc<Authenticator>>) {
+        *self.0.write() = authenticator;
+    }
+}
+
+impl From<Option<Arc<Authenticator>>> for Authentication {
+    fn from(authenticator: Option<Arc<Authenticator>>) -> Self {
+        Self(Arc::new(RwLock::new(authenticator)))
+    }
+}
+
 pub struct Authenticator {
+    /// False while the node does not know the cluster's policy, and so cannot admit or deny anybody.
+    is_decided: bool,
+    /// The SSO identity provider. Without one, users log in with an API key or a token.
+    pub provider: Option<Arc<LoginProvider>>,
     pub(super) settings: Auth,
     login: Login,
     /// Callers by the common names of their certificates.
@@ -62,13 +92,13 @@ pub struct Authenticator {
     searches: Semaphore,
 }
 
-/// Checks that the configured key set files and the client secret file are usable. A node starts even if they are not,
+/// Checks that the configured key set files and secret files are usable. A node starts even if they are not,
 /// and reads them again later.
 pub fn check_files(settings: &Auth, login: &Login) -> anyhow::Result<()> {
     for file in settings.token_keys.iter().filter(|location| !key_set::is_url(location)) {
         key_set::read_file(file).context("auth.token_keys")?;
     }
-    client_secret(login).map(drop)
+    session_secret(login).map(drop)
 }
 
 impl Authenticator {
@@ -78,6 +108,8 @@ impl Authenticator {
             (name.clone(), Arc::new(caller))
         });
         Self {
+            is_decided: true,
+            provider: LoginProvider::new(login).map(Arc::new),
             settings: settings.clone(),
             login: login.clone(),
             certified: certified.collect(),
@@ -85,6 +117,15 @@ impl Authenticator {
             tokens: (!settings.token_keys.is_empty()).then(|| Tokens::new(settings.clone(), login)),
             searches: Semaphore::new(SEARCHES_MAX),
         }
+    }
+
+    /// Returns an authenticator that asks every client to try again.
+    pub fn undecided(keys: Arc<dyn KeyStore>) -> Self {
+        Self { is_decided: false, ..Self::new(&Auth::default(), &Login::default(), keys) }
+    }
+
+    pub fn require_decided(&self) -> Result<(), Refusal> {
+        self.is_decided.then_some(()).ok_or_else(|| Refusal::Unavailable("this node is starting".into()))
     }
 
     /// Periodically reloads the public keys that verify JWTs. Returns immediately if `auth.token_keys` is empty.
@@ -97,6 +138,7 @@ impl Authenticator {
     /// Authenticates an API request with the keys that this node already has. An API key or JWT takes precedence over a
     /// client certificate.
     pub fn authenticate(&self, credentials: &Credentials) -> Result<Arc<Caller>, Refusal> {
+        self.require_decided()?;
         if let Some(secret) = secret_of(credentials)? {
             return self.check(secret, Purpose::Api);
         }
@@ -119,6 +161,7 @@ impl Authenticator {
 
     /// Authenticates a web UI user by API key, JWT or session.
     pub async fn user(&self, secret: &str) -> Result<Arc<Caller>, Refusal> {
+        self.require_decided()?;
         if is_session(secret) && self.login.issuer.is_some() {
             let lifetime = i64::try_from(self.login.lifetime.as_secs()).unwrap_or(i64::MAX);
             let identity = self.session_key()?.check(secret, self.seconds().saturating_sub(lifetime))?;
@@ -165,9 +208,9 @@ impl Authenticator {
     pub(super) fn session_key(&self) -> Result<SessionKey, Refusal> {
         let cluster = self.keys.cluster_secret();
         let cluster = cluster.ok_or_else(|| Refusal::Unavailable("this node does not know its cluster yet".into()))?;
-        let client = client_secret(&self.login).map_err(|error| Refusal::Unavailable(format!("{error:#}")))?;
-        let (client, issuer) = (client.unwrap_or_default(), self.login.issuer.as_deref().unwrap_or_default());
-        Ok(SessionKey::derive(&[&cluster[..], client.as_bytes(), issuer.as_bytes(), self.login.client_id.as_bytes()]))
+        let secret = session_secret(&self.login).map_err(|error| Refusal::Unavailable(format!("{error:#}")))?;
+        let issuer = self.login.issuer.as_deref().unwrap_or_default();
+        Ok(SessionKey::derive(&[&cluster[..], secret.as_bytes(), issuer.as_bytes(), self.login.client_id.as_bytes()]))
     }
 
     /// Returns the time in seconds since the epoch.

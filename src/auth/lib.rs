@@ -26,7 +26,7 @@ mod tokens;
 
 pub use access::{Access, Scope};
 pub use api_key::ApiKey;
-pub use authenticator::{Authenticator, Credentials, KeyStore, check_files};
+pub use authenticator::{Authentication, Authenticator, Credentials, KeyStore, check_files};
 pub use caller::{Caller, Grant};
 pub use login::{Attempt, LoginProvider};
 pub use refusal::Refusal;

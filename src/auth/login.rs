@@ -6,6 +6,7 @@
 //! Providers put a user's roles in different places: the ID token (Entra ID, Google), the access token (Keycloak, Auth0), or the
 //! UserInfo response (Okta). All three are read.
 
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -271,9 +272,19 @@ fn refusal(error: &anyhow::Error) -> Refusal {
 
 /// Reads the OAuth client secret from its file, if one is configured.
 pub(super) fn client_secret(settings: &Login) -> anyhow::Result<Option<String>> {
-    let Some(path) = settings.client_secret_file.clone() else { return Ok(None) };
-    let text = at_home(path).and_then(|path| decode(&fs_err::read(path)?)).context("login.client_secret_file")?;
+    settings.client_secret_file.as_deref().map(read_secret).transpose().context("login.client_secret_file")
+}
+
+/// Returns the part of the sessions' key that no backup has.
+pub(super) fn session_secret(settings: &Login) -> anyhow::Result<String> {
+    let own =
+        settings.session_secret_file.as_deref().map(read_secret).transpose().context("login.session_secret_file")?;
+    Ok(client_secret(settings)?.into_iter().chain(own).collect())
+}
+
+fn read_secret(path: &Path) -> anyhow::Result<String> {
+    let text = decode(&fs_err::read(at_home(path.into())?)?)?;
     let secret = text.trim_start_matches('\u{feff}').trim();
-    ensure!(!secret.is_empty(), "login.client_secret_file: the file is empty");
-    Ok(Some(secret.into()))
+    ensure!(!secret.is_empty(), "the file is empty");
+    Ok(secret.into())
 }

@@ -3,8 +3,8 @@
 //!
 //! The provider's own tokens cannot serve as sessions: they last only minutes, and may be too large for a cookie. Every
 //! node can verify a session, because the signing key is derived from the cluster's secret. The key also depends on the
-//! OAuth client secret, if there is one, so a cluster backup is not enough to forge a session, and changing the client
-//! secret ends all sessions.
+//! secret files of `[login]`, so a cluster backup is not enough to forge a session, and changing one of them ends all
+//! sessions.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;

@@ -145,7 +145,8 @@ impl Provider {
     /// Returns `[auth]` settings that trust this provider's keys and make the group `operators` cluster admins.
     pub fn auth(&self) -> Auth {
         let groups = [("operators".to_owned(), vec!["temporal-system:admin".parse().expect("a permission")])].into();
-        Auth { required: true, token_keys: vec![format!("{}/keys", self.issuer)], groups, ..Auth::default() }
+        let token_keys = vec![format!("{}/keys", self.issuer)];
+        Auth { required: true, token_keys, groups, may_lack_audience: true, ..Auth::default() }
     }
 
     pub fn login(&self) -> Login {

@@ -24,7 +24,7 @@ async fn ask(authenticator: &Authenticator, secret: &str) -> Result<Arc<Caller>,
 }
 
 fn with_keys(token_keys: Vec<String>) -> Arc<Authenticator> {
-    authenticator(&Auth { token_keys, ..Auth::default() }, &Login::default(), Arc::default())
+    authenticator(&Auth { token_keys, may_lack_audience: true, ..Auth::default() }, &Login::default(), Arc::default())
 }
 
 fn token(signer: u8) -> String {
@@ -106,6 +106,17 @@ async fn the_web_ui_checks_the_audience_even_if_the_api_does_not() {
     ask(&authenticator, &of("wiki")).await.expect("no audience is configured");
     assert!(matches!(authenticator.user(&of("wiki")).await, Err(Refusal::Denied(why)) if why.contains("audience")));
     authenticator.user(&of("everstep")).await.expect("the application's own");
+}
+
+#[tokio::test]
+async fn only_an_insecure_node_accepts_tokens_for_other_applications() {
+    let provider = Provider::start(Behavior::default()).await;
+    let auth = Auth { may_lack_audience: false, ..provider.auth() };
+    let authenticator = authenticator(&auth, &provider.login(), Arc::default());
+    for claims in [json!({ "aud": "wiki" }), json!({})] {
+        assert!(matches!(ask(&authenticator, &Signer(0).sign(&claims)).await, Err(Refusal::Denied(_))), "{claims}");
+    }
+    ask(&authenticator, &Signer(0).sign(&json!({ "aud": "everstep" }))).await.expect("the application's own");
 }
 
 /// Test fixture for web UI logins: a fake provider and the matching node settings.

@@ -25,12 +25,11 @@ const KEYS_TIMEOUT: Duration = Duration::from_secs(5);
 const VERIFIED_MAX: usize = 10_000;
 const ALGORITHMS: [Algorithm; 3] = [Algorithm::RS256, Algorithm::ES256, Algorithm::EdDSA];
 
-/// Where a token is presented, which decides whether its audience is checked.
+/// Where a token is presented, which matters if the API accepts any audience.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Purpose {
-    /// The gRPC API: the audience is checked if `auth.token_audience` is set.
     Api,
-    /// The web UI: the audience is checked if `auth.token_audience` or `[login]` is set.
+    /// The web UI, which checks the audience nevertheless if `[login]` is set.
     Pages,
 }
 
@@ -126,7 +125,7 @@ impl Tokens {
 
     fn check_audience(&self, claims: &Claims, purpose: Purpose) -> Result<(), Refusal> {
         let (api, login) = (&self.settings.token_audience, &self.login_client);
-        let is_checked = api.is_some() || purpose == Purpose::Pages && login.is_some();
+        let is_checked = !self.settings.accepts_any_audience() || purpose == Purpose::Pages && login.is_some();
         if !is_checked || api.iter().chain(login).any(|ours| claims.is_for(ours)) {
             return Ok(());
         }

@@ -20,6 +20,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::copies::Round;
+use super::kept::Kept;
 use super::log_copy::WentBack;
 use super::{Copies, Gap, Source, Storage, format_time, prune};
 
@@ -99,11 +100,8 @@ impl Archiver {
     async fn run(&self) {
         *self.failures.lock() = Default::default();
         let copies = loop {
-            match Copies::open(&self.storage, &self.source, self.settings.bytes_per_second).await {
-                Ok(mut copies) => {
-                    copies.patience = REPLICA_WAIT;
-                    break copies;
-                }
+            match self.open().await {
+                Ok(copies) => break copies,
                 Err(error) => self.report(None, Part::Logs, Err(error)),
             }
             sleep(self.settings.log_every.min(RETRY_DELAY)).await;
@@ -119,6 +117,15 @@ impl Archiver {
             self.keep_listing(&copies),
             self.keep_snapshots(&copies, self.settings.snapshot_every.saturating_sub(age))
         );
+    }
+
+    async fn open(&self) -> anyhow::Result<Copies> {
+        let mut copies = Copies::open(&self.storage, &self.source, self.settings.bytes_per_second).await?;
+        copies.patience = REPLICA_WAIT;
+        let mut kept = Kept::read(&self.storage, &copies.source.uuid).await?;
+        kept.adopt(&copies.known().stored);
+        kept.store(&self.storage, &copies.source.uuid).await?;
+        Ok(copies)
     }
 
     async fn keep_listing(&self, copies: &Copies) {
@@ -194,7 +201,7 @@ impl Archiver {
         copies.copy_logs(Round::Changes).await?;
         let stored = copies.known().stored.clone();
         let mut checks = copies.checks.lock().await;
-        let pruned = prune::with_checks(&self.storage, stored, self.settings.keep, false, &mut checks, None).await?;
+        let pruned = prune::with_checks(&self.storage, stored, self.settings.keep, &mut checks, None).await?;
         if pruned.objects > 0 {
             tracing::info!(removed = pruned.objects, "removed old objects from the backup");
             copies.list_again().await?;

@@ -274,6 +274,18 @@ pub(super) async fn uuids(storage: &Storage) -> anyhow::Result<Vec<String>> {
     Ok(folders)
 }
 
+/// Returns whether a storage has the backup of a cluster with this name. Needs no key.
+#[boxed]
+pub async fn knows(location: &str, name: &str) -> anyhow::Result<bool> {
+    let storage = Storage::open(location)?;
+    for uuid in storage.raw().folders().await? {
+        if read_description(&storage, &uuid).await?.is_some_and(|(file, _)| file.contents.cluster_id == name) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 /// Reads backups. A namespace's archive has a folder that is named by a UUID too, and must not pass for a damaged backup.
 async fn read_backups(storage: &Storage, uuids: &[String]) -> anyhow::Result<Vec<StoredCluster>> {
     let mut clusters = Vec::new();

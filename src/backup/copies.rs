@@ -18,12 +18,13 @@ use statemachine::time::{MILLISECOND, SECOND};
 use tokio::time::Instant;
 
 use super::checks::FileChecks;
+use super::kept::Kept;
 use super::log_copy::LogCopy;
 use super::objects::{
     CLUSTER, Description, ENCRYPTED_FORMAT, Missing, PROGRESS, Progress, SPARE, ShardObjects, in_cluster,
 };
 use super::source::SourceCluster;
-use super::{Source, Storage, StoredCluster, checksum};
+use super::{Source, Storage, StoredCluster, TimeRange, checksum};
 
 /// While `create` copies snapshots, it copies the logs this often.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
@@ -154,6 +155,9 @@ impl Copies {
             let moment = self.copy_logs(Round::Complete).await?;
             self.list_again().await?;
             if self.known().stored.can_restore(moment) {
+                let mut kept = Kept::default();
+                kept.periods.insert(TimeRange { from: moment, until: moment });
+                kept.store(&self.storage, &self.source.uuid).await?;
                 return Ok(moment);
             }
         }

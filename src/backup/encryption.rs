@@ -10,27 +10,10 @@ use everstep_base::config::Backup;
 
 use super::{Keys, Storage};
 
-/// What the `[backup]` section of a node's configuration opens.
-#[derive(Clone)]
-pub struct Storages {
-    /// The storage of the node's continuous backup, if it has one.
-    pub own: Option<Arc<Storage>>,
-    /// The keys of the backup that the cluster is restored from, or follows.
-    pub source_keys: Keys,
-}
-
-impl Storages {
-    pub fn open(settings: &Backup) -> anyhow::Result<Self> {
-        let (keys, source_keys) = (own_keys(settings)?, source_keys(settings)?);
-        let own = settings.storage.as_deref().map(|location| open(location, keys)).transpose();
-        Ok(Self { own: own.context("backup.storage")?.map(Arc::new), source_keys })
-    }
-
-    /// Validates the settings without creating anything.
-    pub fn check(settings: &Backup) -> anyhow::Result<()> {
-        settings.storage.as_deref().map(Storage::check).transpose().context("backup.storage")?;
-        own_keys(settings).and_then(|_| source_keys(settings)).map(drop)
-    }
+/// Opens the storage of a cluster's continuous backup, if it has one.
+pub fn open_own(settings: &Backup) -> anyhow::Result<Option<Arc<Storage>>> {
+    let keys = own_keys(settings)?;
+    settings.storage.as_deref().map(|location| open(location, keys).map(Arc::new)).transpose().context("backup.storage")
 }
 
 fn own_keys(settings: &Backup) -> anyhow::Result<Keys> {

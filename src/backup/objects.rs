@@ -6,6 +6,8 @@
 //! <UUID of the cluster>/progress.json                      how far the latest copy has come in each shard, and the members
 //! <UUID of the cluster>/claims/<seal number>               the promoted standby, a recovery, or that the seal was undone
 //! <UUID of the cluster>/seals/<seal number>                the cluster used this storage when it was sealed
+//! <UUID of the cluster>/kept/<from>-<until>                empty: these moments belong to a one-off backup
+//! <UUID of the cluster>/kept/since-<time>                  empty: the continuous backup reaches back to this moment
 //! <UUID of the cluster>/<shard>/files/<hash>               files of snapshots, each stored once
 //! <UUID of the cluster>/<shard>/snapshots/<index>-<time>   a snapshot's manifest: last entry, and a time after it
 //! <UUID of the cluster>/<shard>/log/<first>-<last>-<time>  entries; all up to that time are in this object or before
@@ -13,7 +15,7 @@
 //! <UUID of the cluster>/expected/<shard>/<index>-<time>    empty: that manifest was stored, and has not been pruned
 //! ```
 //! Times are nanoseconds since the epoch. Version 0.2.0 neither writes nor reads `progress.json`, `claims`, `seals` and `gaps`.
-//! Versions before 0.4.0 ignore `expected`.
+//! Versions before 0.4.0 ignore `expected`, and those before 0.5.0 ignore `kept`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

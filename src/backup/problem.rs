@@ -71,6 +71,13 @@ impl fmt::Display for Problem {
             }
             Self::Damaged { shard, path } => write!(f, "{shard}/{path} is damaged"),
             Self::ShardAhead(lead) => write!(f, "{lead}"),
+            Self::MissingMoments(TimeRange { from, until }) if from == until => {
+                write!(
+                    f,
+                    "the one-off backup of {} cannot be restored; `prune` gives it up once it is old enough",
+                    format_time(*from)
+                )
+            }
             Self::MissingMoments(TimeRange { from, until }) => {
                 write!(f, "the moments from {} to {} cannot be restored", format_time(*from), format_time(*until))
             }

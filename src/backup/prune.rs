@@ -2,17 +2,20 @@
 //!
 //! Each shard keeps its last snapshot before the retention period, or an older one if that is incomplete, and everything after it.
 //! All that this first moment needs is read before anything older is deleted, because the older objects could be the only intact ones.
+//! The continuous backup also spares what one-off backups need.
 
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::ensure;
+use bytes::Bytes;
 use chrono::{DateTime, Utc};
 use everstep_base::boxed;
 
 use super::checks::FileChecks;
-use super::objects::{CLUSTER, ShardObjects, SnapshotName, file_path, in_cluster};
+use super::kept::Kept;
+use super::objects::{CLUSTER, LogName, Missing, ShardObjects, SnapshotName, file_path, in_cluster};
 use super::ranges::ago;
 use super::{Problem, Storage, StoredCluster, TimeRange};
 
@@ -31,6 +34,8 @@ pub struct Pruned {
     pub bytes: u64,
     /// The moments that can be restored afterwards.
     pub left: Vec<TimeRange>,
+    /// The one-off backups that are given up.
+    pub one_offs: Vec<TimeRange>,
     /// The damage that was met. Only a verification looks for all of it.
     pub damaged: Vec<Problem>,
 }
@@ -46,30 +51,54 @@ pub async fn prune(
     scratch: &Path,
 ) -> anyhow::Result<Pruned> {
     ensure!(cluster.latest().is_some(), "nothing of {} can be restored, so nothing is removed", cluster.uuid);
-    with_checks(storage, cluster, keep, is_dry, &mut FileChecks::new(u64::MAX), Some(scratch)).await
+    with_checks(storage, cluster, keep, &mut FileChecks::new(u64::MAX), Some(Command { is_dry, scratch })).await
 }
 
-/// Without `scratch`, nothing is removed while the retention period begins with an unchecked snapshot.
+/// The flags of `everstep backup prune`.
+#[derive(Clone, Copy)]
+pub(super) struct Command<'c> {
+    is_dry: bool,
+    scratch: &'c Path,
+}
+
+/// Without a `command`, one-off backups stay, and nothing is removed while the retention period begins with an unchecked snapshot.
 pub(super) async fn with_checks(
     storage: &Storage,
     mut cluster: StoredCluster,
     keep: Duration,
-    is_dry: bool,
     checks: &mut FileChecks,
-    scratch: Option<&Path>,
+    command: Option<Command<'_>>,
 ) -> anyhow::Result<Pruned> {
-    let oldest = ago(keep);
+    let (oldest, is_dry, scratch) = (ago(keep), command.is_some_and(|it| it.is_dry), command.map(|it| it.scratch));
     let mut damaged = Vec::from_iter(cluster.problems().into_iter().next().filter(|_| cluster.lacks_latest_moment()));
-    let Some(kept) = intact_snapshots_to_keep(storage, &mut cluster, oldest, (checks, scratch), &mut damaged).await?
+    let mut promised = Kept::read(storage, &cluster.uuid).await?;
+    let mut one_offs = Vec::new();
+    if command.is_some() {
+        one_offs.extend(promised.periods.iter().filter(|period| period.until < oldest));
+        promised.give_up_before(oldest);
+    }
+    let retention = (oldest, &promised.periods);
+    let Some(kept) =
+        intact_snapshots_to_keep(storage, &mut cluster, retention, (checks, scratch), &mut damaged).await?
     else {
         return Ok(Pruned { damaged, ..Pruned::default() });
     };
+    if let Some(first) = first_moment(&cluster, oldest).filter(|_| command.is_none() || promised.since.is_some()) {
+        promised.advance(&cluster, oldest, first);
+    }
+    let plans = plan(&cluster, &kept, &promised.periods);
+    if !is_dry {
+        promised.store(storage, &cluster.uuid).await?;
+    }
     // The latest changes may depend on a missing manifest, which can name any file.
     let oldest = if cluster.lacks_latest_moment() { BEFORE_ALL.time } else { oldest };
     let (bytes, mut objects) = (cluster.bytes(), 0);
-    for (shard, kept) in kept.into_iter().enumerate() {
+    for (shard, (kept, Plan { unused, gaps })) in kept.into_iter().zip(plans).enumerate() {
         let (folder, stored) = (cluster.folder(shard), &mut cluster.shards[shard]);
-        let (unused, named, before) = (unused(stored, kept), named_files(stored), stored.count());
+        for gap in gaps.iter().filter(|_| !is_dry) {
+            storage.write(&format!("{folder}/{}", gap.path()), Bytes::new()).await?;
+        }
+        let (named, before) = (named_files(stored), stored.count());
         unused.iter().for_each(|path| stored.remove(path));
         let files = unused_files(storage, &folder, stored, &named, oldest.min(kept.time)).await?;
         objects += before - stored.count() + files.len();
@@ -81,7 +110,8 @@ pub(super) async fn with_checks(
             storage.raw().delete_unfinished(&format!("{folder}/{kind}"), UNUSED_FILES_KEPT)?;
         }
     }
-    Ok(Pruned { objects, bytes: bytes - cluster.bytes(), left: cluster.ranges(), damaged })
+    one_offs.retain(|period: &TimeRange| !cluster.can_restore(period.until));
+    Ok(Pruned { objects, bytes: bytes - cluster.bytes(), left: cluster.ranges(), one_offs, damaged })
 }
 
 /// Returns each shard's oldest snapshot to keep. If that removes anything, first reads all that the first moment needs. Damaged objects
@@ -89,7 +119,7 @@ pub(super) async fn with_checks(
 async fn intact_snapshots_to_keep(
     storage: &Storage,
     cluster: &mut StoredCluster,
-    oldest: i64,
+    (oldest, periods): (i64, &BTreeSet<TimeRange>),
     (checks, scratch): (&mut FileChecks, Option<&Path>),
     damaged: &mut Vec<Problem>,
 ) -> anyhow::Result<Option<Vec<SnapshotName>>> {
@@ -98,7 +128,7 @@ async fn intact_snapshots_to_keep(
         let Some((bases, kept)) = cluster.bases(moment).zip(snapshots_to_keep(cluster, moment, oldest)) else {
             return Ok(None);
         };
-        if cluster.shards.iter().zip(&kept).all(|(objects, kept)| unused(objects, *kept).is_empty()) {
+        if plan(cluster, &kept, periods).iter().all(|plan| plan.unused.is_empty()) {
             return Ok(Some(kept));
         }
         let Some(found) = checks.damaged_until(storage, cluster, (bases, moment), scratch).await? else {
@@ -151,6 +181,47 @@ fn needed_despite_losses(cluster: &StoredCluster, oldest: i64) -> Vec<SnapshotNa
         shards.extend(cluster.origin_of(shard).filter(|_| last.is_none()).map(|split| split.parent as usize));
     }
     needed
+}
+
+/// What pruning does to one shard.
+struct Plan {
+    unused: Vec<String>,
+    /// The entries that will be missing after those of one-off backups. Their records are written first, or they would look lost.
+    gaps: Vec<Missing>,
+}
+
+/// Plans to remove the objects that precede each shard's `kept` snapshot, except those that the `periods` need.
+fn plan(cluster: &StoredCluster, kept: &[SnapshotName], periods: &BTreeSet<TimeRange>) -> Vec<Plan> {
+    let mut spared = vec![BTreeSet::new(); kept.len()];
+    for &TimeRange { from, until } in periods {
+        let first = snapshots_to_keep(cluster, from, from).unwrap_or_else(|| needed_despite_losses(cluster, from));
+        for (shard, first) in first.into_iter().enumerate() {
+            spared[shard].extend(needed_until(&cluster.shards[shard], first, until));
+        }
+    }
+    let mut left = cluster.clone();
+    let mut all = Vec::from_iter(left.shards.iter_mut().zip(kept).zip(spared).map(|((objects, kept), spared)| {
+        let unused = Vec::from_iter(unused(objects, *kept).into_iter().filter(|path| !spared.contains(path)));
+        unused.iter().for_each(|path| objects.remove(path));
+        Plan { unused, gaps: Vec::new() }
+    }));
+    for (shard, plan) in all.iter_mut().enumerate().filter(|_| !periods.is_empty()) {
+        plan.gaps = Vec::from_iter(left.lost_entries(shard).into_iter().filter(|gap| gap.last <= kept[shard].index));
+        plan.unused.retain(|path| plan.gaps.iter().all(|gap| gap.path() != *path));
+        plan.gaps.retain(|gap| !cluster.shards[shard].gaps.contains(gap));
+    }
+    all
+}
+
+/// Returns the paths of the snapshots and segments that lead from the snapshot `first` to a time.
+fn needed_until(objects: &ShardObjects, first: SnapshotName, until: i64) -> Vec<String> {
+    let names = objects.snapshots.keys().chain(&objects.expected).filter(|name| **name >= first && name.time <= until);
+    let log = objects.log.keys().filter(|segment| segment.last >= first.index);
+    let end = log.clone().find(|segment| segment.time >= until).map_or(u64::MAX, |segment| segment.last);
+    names
+        .flat_map(SnapshotName::deletions)
+        .chain(log.filter(|segment| segment.first <= end).map(LogName::path))
+        .collect()
 }
 
 /// Returns the paths of the objects that precede the snapshot `kept`. In this order, an interrupted deletion leaves nothing that
@@ -232,6 +303,24 @@ mod tests {
     }
 
     #[test]
+    fn a_one_off_backup_stays_and_what_follows_it_is_no_loss() {
+        let snapshots = [(10, 100 * MS), (20, 200 * MS), (30, 300 * MS), (40, 400 * MS)];
+        let log = [(11, 19, 190 * MS), (20, 22, 220 * MS), (23, 29, 290 * MS), (30, 39, 390 * MS), (40, 50, 500 * MS)];
+        let mut cluster = StoredCluster { shards: vec![ShardObjects::example(&snapshots, &log)], ..Default::default() };
+        let periods = BTreeSet::from([TimeRange { from: 210 * MS, until: 210 * MS }]);
+        for (oldest, changes) in [(310, true), (410, true), (420, false)] {
+            let kept = snapshots_to_keep(&cluster, oldest * MS, oldest * MS).expect("it can be restored");
+            let Plan { unused, gaps } = plan(&cluster, &kept, &periods).remove(0);
+            assert_eq!([!unused.is_empty(), !gaps.is_empty()], [changes; 2]);
+            unused.iter().for_each(|path| cluster.shards[0].remove(path));
+            cluster.shards[0].gaps.extend(gaps);
+            assert_eq!((cluster.problems(), cluster.shards[0].gaps.len()), (vec![], 1));
+        }
+        let ranges = Vec::from_iter(cluster.ranges().iter().map(|range| (range.from / MS, range.until / MS)));
+        assert_eq!(ranges, [(200, 220), (400, 500)]);
+    }
+
+    #[test]
     fn a_lost_or_damaged_manifest_costs_no_other_snapshot_within_the_retention_period() {
         let whole = ShardObjects::example(&[(10, 100 * MS), (20, 200 * MS)], &[(11, 19, 190 * MS), (20, 25, 250 * MS)]);
         let (mut lost, mut damaged, first) = (whole.clone(), whole.clone(), SnapshotName { index: 10, time: 100 * MS });
@@ -259,7 +348,7 @@ mod tests {
         let storage = Storage::open(&folder.path().to_string_lossy()).expect("it exists");
         let shard = ShardObjects::example(&[(10, 100 * MS), (20, 200 * MS)], &[(11, 19, 190 * MS), (20, 25, 250 * MS)]);
         let cluster = StoredCluster { shards: vec![shard], ..StoredCluster::default() };
-        let pruned = with_checks(&storage, cluster, Duration::ZERO, true, &mut FileChecks::new(u64::MAX), None).await;
+        let pruned = with_checks(&storage, cluster, Duration::ZERO, &mut FileChecks::new(u64::MAX), None).await;
         assert_eq!(pruned.expect("it is read"), Pruned::default());
     }
 
@@ -299,8 +388,7 @@ mod tests {
             let mut shard = ShardObjects::example(&[(10, 100 * MS)], log);
             shard.snapshots.values_mut().flatten().for_each(|manifest| manifest.is_checked = true);
             let cluster = StoredCluster { uuid: "uuid".into(), shards: vec![shard], ..StoredCluster::default() };
-            let pruned =
-                with_checks(&storage, cluster, Duration::ZERO, true, &mut FileChecks::new(u64::MAX), None).await;
+            let pruned = with_checks(&storage, cluster, Duration::ZERO, &mut FileChecks::new(u64::MAX), None).await;
             let Pruned { objects, damaged, .. } = pruned.expect("it is read");
             assert_eq!((objects, damaged.len()), (count, 1 - count));
         }

@@ -15,7 +15,9 @@ use everstep_storage::{RestoringDirectory, StorageConfig};
 use proto::Message;
 use statemachine::access::RECOVERED;
 use statemachine::op::op::Kind;
+use statemachine::settings::{PolicyOp, PutPolicy, policy_op};
 use statemachine::standby::{self, Begin, Primary};
+use statemachine::system::policy::STORAGES;
 use statemachine::{Format, op, state, tables};
 
 use super::catalog::only_one;
@@ -66,6 +68,8 @@ pub struct Restored {
     /// Whether the original cluster's standbys, if it has any, could be told of the restore.
     pub recorded: anyhow::Result<()>,
     pub later_exports: LaterExports,
+    /// The names of the API keys that were revoked after the moment, and stay so.
+    pub revoked_keys: Vec<String>,
 }
 
 /// Restores a cluster. `config` describes the node that will run with the data, and the other members.
@@ -112,22 +116,16 @@ pub async fn restore(storage: &Storage, options: RestoreOptions<'_>, config: &Co
     }
     let node = blocking::in_place(|| StoppedNode::open(&directory.path(), config.node_id, StorageConfig::default()))?;
     let layout = layout(storage, &cluster, moment, options, config)?;
-    let mut later_exports = LaterExports::default();
+    let (mut later_exports, mut revoked_keys) = Default::default();
     for shard in cluster.shards_at(moment).into_iter().filter(|shard| *shard == 0 || !options.spread) {
         let mut replica =
             restore_shard(storage, &mut cluster, (shard, moment), options.standby, &node, &mut damaged).await?;
         if shard == 0 {
-            if !cluster.description_has_checksum
-                && let Some(problem) = cluster.foreign_rows(&replica.rows())?
-            {
-                bail!("{problem}");
-            }
-            if accepts_writes {
-                later_exports = later_exports::seal(storage, &cluster, moment, &mut replica).await?;
-            }
-            blocking::in_place(|| {
-                replica.apply_last(command(new_cluster(config, &uuid, options.frozen, &layout), moment))
-            })?;
+            let restored = (&cluster, moment);
+            (later_exports, revoked_keys) =
+                follow_later_log(storage, restored, options, &mut replica, &directory).await?;
+            let ops = [new_cluster(config, &uuid, options.frozen, &layout), first_policy(config, options, &replica)?];
+            blocking::in_place(|| ops.into_iter().try_for_each(|op| replica.apply_last(command(op, moment))))?;
         }
         blocking::in_place(|| replica.finish())?;
     }
@@ -157,7 +155,42 @@ pub async fn restore(storage: &Storage, options: RestoreOptions<'_>, config: &Co
         successor,
         recorded,
         later_exports,
+        revoked_keys,
     })
+}
+
+/// Checks the restored system shard, and applies what must not be undone by a restore. A standby replays all that by itself.
+async fn follow_later_log(
+    storage: &Storage,
+    (cluster, moment): (&StoredCluster, i64),
+    options: RestoreOptions<'_>,
+    system: &mut Rebuild,
+    directory: &RestoringDirectory,
+) -> anyhow::Result<(LaterExports, Vec<String>)> {
+    if !cluster.description_has_checksum
+        && let Some(problem) = cluster.foreign_rows(&system.rows())?
+    {
+        bail!("{problem}");
+    }
+    if options.standby {
+        return Ok(Default::default());
+    }
+    let later = later_exports::read(storage, cluster, moment, system.last()).await?;
+    let revoked = later.revoke_keys(storage, (cluster, moment), system, &directory.path()).await?;
+    Ok((if options.frozen { LaterExports::default() } else { later.seal(moment, system)? }, revoked))
+}
+
+/// Returns the op that gives the new cluster the sections of the configuration. Its storages are only those that the file names, but
+/// a cluster that accepts writes keeps the original's authentication unless the file has its own.
+fn first_policy(config: &Config, options: RestoreOptions<'_>, system: &Rebuild) -> anyhow::Result<Kind> {
+    let original = tables::cluster(&system.rows())?.and_then(|cluster| cluster.policy).unwrap_or_default().sections;
+    let mut sections = config.policy();
+    if !options.frozen && !sections.contains_key("auth") {
+        for (name, text) in original.into_iter().filter(|(name, _)| !STORAGES.contains(&name.as_str())) {
+            sections.entry(name).or_insert(text);
+        }
+    }
+    Ok(Kind::Policy(PolicyOp { kind: Some(policy_op::Kind::Put(PutPolicy { replaces: 0, sections })) }))
 }
 
 fn refuse_successor(successor: Option<String>) -> anyhow::Result<()> {
@@ -201,9 +234,11 @@ pub(super) async fn restore_shard(
         !tables::shard_row(&replica.rows())?.access.is_retired,
         "shard {shard} was split at this very moment: choose a millisecond earlier, or try again"
     );
+    // Workers may have later events in their caches.
+    let resync = (shard != 0).then(|| Kind::Resync(op::Resync::default()));
     let role = match is_standby {
-        true => Some(begin_standby(storage, cluster, shard, &replica, moment)?),
-        false => unseal(&replica)?,
+        true => vec![begin_standby(storage, cluster, shard, &replica, moment)?],
+        false => unseal(&replica)?.into_iter().chain(resync).collect(),
     };
     blocking::in_place(|| role.into_iter().try_for_each(|kind| replica.apply_last(command(kind, moment))))?;
     Ok(replica)

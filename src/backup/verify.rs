@@ -10,6 +10,7 @@ use everstep_raft::Rebuild;
 
 use super::catalog::AGE_MAX;
 use super::checks::{FileChecks, read_segment};
+use super::kept::Kept;
 use super::objects::{ShardObjects, SnapshotName};
 use super::ranges::{ago, missing};
 use super::rebuild::{in_scratch, rebuild};
@@ -29,6 +30,8 @@ pub struct Verified {
     pub problems: Vec<Problem>,
     /// The UUID of a standby that has taken the cluster's place, or `RECOVERED`.
     pub successor: Option<String>,
+    /// The backup records which moments it should have. Versions before 0.5.0 do not.
+    pub has_promises: bool,
 }
 
 impl Verified {
@@ -37,8 +40,8 @@ impl Verified {
         self.problems.is_empty() && self.cluster.latest().is_some()
     }
 
-    /// Counts it as a problem if a moment of the last `keep` cannot be restored, unless it may have yet to be copied. Only this
-    /// reveals a loss that leaves no trace in the storage.
+    /// Counts it as a problem if a moment of the last `keep` cannot be restored, unless it may have yet to be copied. This also
+    /// reveals a storage that was set back as a whole.
     ///
     /// The backup's age counts from when the catalog was `listed`, because reading all objects can take hours. A cluster whose time
     /// was ahead leaves a backup that looks younger than it is, which only the time that it has `answered` after the listing reveals.
@@ -91,7 +94,11 @@ pub async fn verify(storage: &Storage, mut cluster: StoredCluster, scratch: &Pat
         problems.extend(foreign_rows(storage, &cluster, scratch).await?);
     }
     let successor = Claims { storage, primary: &cluster.uuid }.successor().await?;
-    Ok(Verified { objects: cluster.shards.iter().map(ShardObjects::count).sum(), cluster, problems, successor })
+    let kept = Kept::read(storage, &cluster.uuid).await?;
+    problems.extend(kept.broken(&cluster).into_iter().map(Problem::MissingMoments));
+    let (objects, has_promises) =
+        (cluster.shards.iter().map(ShardObjects::count).sum(), kept.since.is_some() || !kept.periods.is_empty());
+    Ok(Verified { objects, cluster, problems, successor, has_promises })
 }
 
 async fn foreign_rows(storage: &Storage, cluster: &StoredCluster, scratch: &Path) -> anyhow::Result<Option<Problem>> {
@@ -210,7 +217,7 @@ mod tests {
             progress_has_checksum: true,
             ..StoredCluster::default()
         };
-        Verified { cluster, objects: 0, problems: Vec::new(), successor: None }
+        Verified { cluster, objects: 0, problems: Vec::new(), successor: None, has_promises: true }
     }
 
     #[test]

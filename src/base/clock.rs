@@ -107,6 +107,11 @@ fn moment() -> Instant {
     Instant::now() + simulation::current().map_or_else(time_asleep, |_| Duration::ZERO)
 }
 
+/// Like `moment`, on the runtime's clock, for leases, which a suspend must not lengthen. No timer may wait for such a time.
+pub fn lease_time() -> tokio::time::Instant {
+    tokio::time::Instant::now() + simulation::current().map_or_else(time_asleep, |_| Duration::ZERO)
+}
+
 #[cfg(target_os = "linux")]
 fn time_asleep() -> Duration {
     use rustix::time::{ClockId, clock_gettime};

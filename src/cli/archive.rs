@@ -352,7 +352,9 @@ impl Client {
         if waiting.runs > 0 {
             confirm
                 .ask(&format!("{}This gives them up: retention deletes them for good.\n", backlog_text(&waiting)))?;
+            let mut before = waiting;
             while let left @ Backlog { runs: 1.., .. } = call(false).await? {
+                ensure!(std::mem::replace(&mut before, left) != left, "no run could be given up; try again");
                 eprint!("{}", backlog_text(&left));
             }
         }

@@ -1,19 +1,23 @@
-//! `everstep init`: creates or restores a cluster on nodes that run with `everstep server --managed`.
+//! `everstep init`: creates or restores a cluster on running nodes whose data directories are empty.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use everstep_base::config::{Config, duration};
 use everstep_base::output::Output;
-use everstep_node::managed;
+use everstep_cluster::lifecycle;
 use proto::everstep::lifecycle::v1::{InitRequest, Restore};
+
+use crate::nodes::Nodes;
 
 #[derive(clap::Args)]
 pub(super) struct Args {
-    /// Configuration file of any node. Provides the node addresses (`join`) and the certificates.
+    /// Configuration file of any node. Its nodes and its certificates are used instead of --address and the TLS flags.
     #[arg(long, short = 'c', value_name = "FILE")]
-    config: PathBuf,
-    /// Restore the cluster from a backup in this directory or s3://BUCKET/PREFIX. The first node in `join` reads the
+    config: Option<PathBuf>,
+    #[command(flatten)]
+    nodes: Nodes,
+    /// Restore the cluster from a backup in this directory or s3://BUCKET/PREFIX. The first node reads the
     /// backup with its own credentials, and with the keys of its `backup.source_key_files` or `backup.key_files`.
     #[arg(long, value_name = "LOCATION", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     restore: Option<String>,
@@ -55,7 +59,9 @@ pub(super) async fn run(args: Args) -> anyhow::Result<()> {
     });
     let request_id = args.request_id.filter(|id| !id.is_empty()).unwrap_or_else(|| uuid::Uuid::new_v4().to_string());
     let step = |line: &str| drop(args.output.step(line));
-    args.output.result(
-        &managed::init(&Config::load(&args.config)?, InitRequest { restore, request_id }, args.timeout, step).await?,
-    )
+    let neighbours = match &args.config {
+        Some(file) => everstep_node::neighbours(&Config::load(file)?)?,
+        None => args.nodes.neighbours()?,
+    };
+    args.output.result(&lifecycle::init(&neighbours, InitRequest { restore, request_id }, args.timeout, step).await?)
 }

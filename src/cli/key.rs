@@ -37,7 +37,7 @@ enum Command {
         #[arg(long = "permission", short, value_name = "NAMESPACE:ROLE", value_delimiter = ',', required = true)]
         permissions: Vec<Permission>,
         /// Time until the key expires, such as 90d. Default: never.
-        #[arg(long, value_name = "TIME", value_parser = duration::parse_argument)]
+        #[arg(long, value_name = "TIME", value_parser = duration::parse)]
         expires: Option<Duration>,
         #[command(flatten)]
         nodes: Nodes,

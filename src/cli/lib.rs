@@ -68,9 +68,9 @@ struct Cli {
 enum Command {
     /// Run one node of a cluster, or a development server (`start-dev`).
     Server(server::Args),
-    /// Create or restore a cluster on nodes that run with `server --managed`.
+    /// Create or restore a cluster on running nodes whose data directories are empty.
     ///
-    /// Waits until every node listed in `join` reports that it has no data. Changes nothing if the nodes already have a
+    /// Waits until every node in `peers`, or every pod, reports that it has no data. Changes nothing if the nodes already have a
     /// cluster.
     Init(init::Args),
     /// Run a development cluster on this machine, behind one address.

@@ -89,7 +89,8 @@ async fn apply_retention(connection: &Connection, confirm: &Confirm, output: Out
     let (time, runs) = (setting::duration::format(retention), counted(planned.runs, "closed workflow"));
     let fate = if planned.is_archived { "They stay in the archive" } else { "That is for good" };
     confirm.ask(&format!(
-        "This deletes {runs} of {name:?} now, because they closed over {time} ago, and the others once they are as old. {fate}.\n"
+        "This deletes {runs} of {name:?} now, because they closed over {time} ago, and the others once they are as old. {fate}.\n\
+         Any that still wait for the archive stay until it has them.\n"
     ))?;
     let request = ApplyRetentionRequest { dry_run: false, retention: planned.retention, ..request };
     service.apply_retention(request).await.map_err(refusal)?;

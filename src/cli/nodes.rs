@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use anyhow::{anyhow, ensure};
+use anyhow::{anyhow, bail, ensure};
 use everstep_backup::Source;
 use everstep_base::client::TlsFlags;
 use everstep_base::config::PeerTls;
 use everstep_base::tls::{self, Connector};
+use everstep_cluster::lifecycle::Neighbours;
 use everstep_cluster::{has_all_shards, upgraded_nodes};
 use proto::everstep::admin::v1::admin_client::AdminClient;
 use proto::everstep::admin::v1::{ClusterStatusRequest, ClusterStatusResponse, GreetRequest};
@@ -45,6 +46,10 @@ pub(super) struct Nodes {
 impl Nodes {
     fn connector(&self) -> anyhow::Result<Connector> {
         self.tls.connector(Some(&PeerTls::default().name))
+    }
+
+    pub(super) fn neighbours(&self) -> anyhow::Result<Neighbours> {
+        Ok(Neighbours::at(self.address.clone(), self.connector()?))
     }
 
     /// Returns the cluster as the source of a backup.
@@ -158,6 +163,11 @@ async fn ask(connector: &Connector, address: &str, limit: Duration) -> anyhow::R
             channel.map_err(|error| anyhow!(tls::explain(&error).unwrap_or_else(|| "cannot connect".into())))?;
         let mut client = AdminClient::new(channel);
         let answer = client.cluster_status(ClusterStatusRequest {}).await;
+        if answer.is_err()
+            && let Some(why) = Neighbours::at(Vec::new(), connector.clone()).waits_for(address).await
+        {
+            bail!("the node's data directory is empty, and it waits: {why}");
+        }
         let status = answer.map_err(|status| anyhow!(explain(&status)))?.into_inner();
         Ok((client, status))
     };

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use anyhow::Context;
 use clap::Subcommand;
 use everstep_base::config::{Bootstrap, Config, duration};
 use everstep_base::{telemetry, version};
@@ -19,6 +20,10 @@ pub(super) struct Args {
     /// Configuration file; `everstep config docs` describes every key.
     #[arg(long, short = 'c', value_name = "FILE", required = true)]
     config: Option<PathBuf>,
+    /// With an empty data directory, found a cluster without waiting for `everstep init`: for a single container, or a first try.
+    /// Has no effect with `join`, or if the member file or the backup storage shows that the cluster has existed.
+    #[arg(long, env = "EVERSTEP_INIT")]
+    init: bool,
     #[command(flatten)]
     dynamic: options::Dynamic,
     #[command(flatten)]
@@ -39,9 +44,8 @@ pub(super) struct Args {
 /// configuration files, including pods that run an earlier version.
 #[derive(clap::Args)]
 struct Kubernetes {
-    /// Run as a pod of the Helm chart. `join` must list all nodes. If the data directory is empty or belongs to a
-    /// removed node, this node replaces the member that had its address, and joins with the first unused id among
-    /// node_id, node_id + 100 and so on. A managed node creates a cluster only when `everstep init` tells it to.
+    /// Run as a pod of the Helm chart. `join` must list all nodes. The node delays its stop while a quorum needs it, and
+    /// empties a data directory that belongs to a removed node.
     #[arg(long)]
     managed: bool,
     /// Serve the readiness probe /ready at this address, without TLS.
@@ -86,7 +90,7 @@ enum Command {
 
 #[derive(clap::Args, Default)]
 pub(crate) struct MemberFile {
-    /// File by which a node of a cluster notices that its data directory was lost or set back. Keep it on another disk.
+    /// File by which a node of a cluster notices that its data directory was set back. Keep it on another disk.
     /// Default: the configuration file's name, with `.member` instead of `.toml`.
     #[arg(long, value_name = "FILE", env = "EVERSTEP_MEMBER_FILE")]
     member_file: Option<PathBuf>,
@@ -116,6 +120,7 @@ pub(super) async fn run(args: Args) -> anyhow::Result<()> {
         config.bootstrap = Bootstrap::default();
     }
     config.validate()?;
+    config.check_doors().with_context(|| file.display().to_string())?;
     telemetry::init(&config.log)?;
     log_start(&file, &config);
     warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
@@ -130,7 +135,7 @@ pub(super) async fn run(args: Args) -> anyhow::Result<()> {
         true => {
             managed::run(config, managed::Options { file, probe, probe_metrics, quorum_wait, fenced_pods }, stop).await
         }
-        false => node::run(config, Some(member_file), stop).await,
+        false => node::run(config, node::Options { file, member_file: Some(member_file), init: args.init }, stop).await,
     }
 }
 

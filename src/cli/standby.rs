@@ -1,4 +1,4 @@
-//! `everstep standby`: creates a standby cluster, shows how far it is behind its primary, and promotes it.
+//! `everstep standby`: creates a standby cluster, shows how far it is behind its primary, and promotes or removes it.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -12,7 +12,9 @@ use everstep_base::clock;
 use everstep_base::config::{Config, duration};
 use everstep_base::output::Output;
 use everstep_cluster::{ReadOnly, failover};
-use proto::everstep::admin::v1::{ClusterStatusResponse, PromoteStandbyRequest, PromoteStandbyResponse};
+use proto::everstep::admin::v1::{
+    ClusterStatusResponse, PromoteStandbyRequest, PromoteStandbyResponse, RemoveStandbyRequest,
+};
 use serde_json::{Value, json};
 use statemachine::standby::Stage;
 use statemachine::time::SECOND;
@@ -24,6 +26,7 @@ use super::nodes::{Nodes, refusal};
 
 /// A promotion waits for as long as the standby gains on the storage.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(clap::Args)]
 pub(super) struct Args {
@@ -57,6 +60,15 @@ enum Command {
     /// For a switch that loses nothing, run `everstep cluster seal` on the primary first. If the command is interrupted,
     /// run it again.
     Promote(Promote),
+    /// On the primary: end the lease for standbys that have stopped, so that an outage of the backup storage no longer stops it.
+    ///
+    /// Without this command, the primary does so an hour after its last standby has stopped.
+    Remove {
+        #[command(flatten)]
+        confirm: Confirm,
+        #[command(flatten)]
+        nodes: Nodes,
+    },
 }
 
 #[derive(clap::Args)]
@@ -98,11 +110,11 @@ pub(super) async fn run(Args { command, output }: Args) -> anyhow::Result<ExitCo
     match command {
         Command::Create(create) => {
             let config = Config::load(&create.config)?;
-            super::backup::mark_as_restoring(&config)?;
             let storage = Arc::new(create.stored.location.open_source(&config, true).await?);
             with_progress(storage.clone(), create.run(&storage, &config, output)).await?;
         }
         Command::Promote(promote) => promote.run(output).await?,
+        Command::Remove { confirm, nodes } => output.result(remove(&nodes, &confirm).await?)?,
         Command::Status { nodes, max_lag } => {
             let status = nodes.status().await?;
             output.print(&to_text(&status).context("this cluster is no standby")?, &to_json(&status))?;
@@ -117,6 +129,28 @@ pub(super) async fn run(Args { command, output }: Args) -> anyhow::Result<ExitCo
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+async fn remove(nodes: &Nodes, confirm: &Confirm) -> anyhow::Result<&'static str> {
+    let (mut client, _) = nodes.first_within(REMOVAL_TIMEOUT).await?;
+    let mut ask = async |without_storage| {
+        client.remove_standby(RemoveStandbyRequest { without_storage }).await.map(|it| it.into_inner()).map_err(refusal)
+    };
+    let answer = ask(false).await?;
+    if !answer.storage_error.is_empty() {
+        confirm.ask(&format!(
+            "The backup storage cannot be told: {}\nContinue only if all standbys are STOPPED, and none was promoted. Otherwise both \
+             clusters may accept writes.\n",
+            answer.storage_error
+        ))?;
+        ask(true).await?;
+        return Ok("the cluster needs no lease any more. Run this command again if the storage comes back");
+    }
+    Ok(if answer.had_standby {
+        "the standby is removed, and the cluster needs no lease any more"
+    } else {
+        "no standby binds this cluster"
+    })
 }
 
 impl Create {
@@ -213,7 +247,7 @@ fn promoted_text(promoted: PromoteStandbyResponse) -> String {
     text += match (is_complete, is_fenced) {
         (true, _) => "",
         (false, true) if has_lease_ended => {
-            "The primary's lease has ended, so it accepts no more writes, unless it was restarted with `backup.break_lease` or another storage.\n"
+            "The primary's lease has ended, so it accepts no more writes, unless `everstep standby remove` is run on it without the storage.\n"
         }
         (false, true) => {
             "If the primary still runs, it seals itself once it reaches the storage that this standby followed.\n"

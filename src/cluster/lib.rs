@@ -18,9 +18,9 @@ mod service;
 pub mod tasks;
 
 pub use admin::backup_source::BackupSource;
-pub use admin::failover;
 pub use admin::failover::Failover;
 pub use admin::service::AdminService;
+pub use admin::{failover, last_copy, policy};
 pub use everstep_base::clock::now;
 pub use health::alarms::Alarms;
 pub use health::only_copy::wait_for_only_copy;

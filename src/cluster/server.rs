@@ -9,11 +9,11 @@ use everstep_raft::{Group, Groups, OpenError};
 use everstep_storage::StoreError;
 use everstep_storage::identity::Note;
 use parking_lot::Mutex;
-use proto::everstep::admin::v1::BackupStatus;
+use proto::everstep::admin::v1::{BackupStatus, PolicyStatus};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::admin::failover::FailoverState;
+use crate::admin::failover::{FailoverState, wants_lease};
 use crate::health::links::Links;
 use crate::health::rollback::Uptimes;
 use crate::health::round_trips::RoundTrips;
@@ -49,6 +49,7 @@ pub struct Server {
     /// Why the runs of the shards that this node leads cannot be archived.
     pub(crate) archive_errors: Mutex<BTreeMap<u32, String>>,
     pub(crate) failover: Mutex<FailoverState>,
+    pub(crate) policy_status: Mutex<Option<PolicyStatus>>,
 }
 
 impl Server {
@@ -56,7 +57,7 @@ impl Server {
         let founders = Founders::parse(&Note::Founders.read(&metadata.data_dir)?.unwrap_or_default());
         let past = Past::load(&metadata.data_dir)?;
         let failover = FailoverState::load(&metadata.data_dir)?;
-        options.directory.require_lease(failover.needs_lease(metadata.wants_lease));
+        options.directory.require_lease(failover.needs_lease(wants_lease(&options.directory)));
         let uptimes = Uptimes::load(&metadata, &options.groups)?;
         if uptimes.own().doubts_log {
             options.groups.keep_unconfirmed_entries();
@@ -77,6 +78,7 @@ impl Server {
             backup_wanted_after: Mutex::default(),
             archive_errors: Mutex::default(),
             failover: Mutex::new(failover),
+            policy_status: Mutex::default(),
             founders: Mutex::new(founders),
             past: Mutex::new(past),
             lacks_member_file: AtomicBool::default(),

@@ -80,7 +80,8 @@ impl TaskProposer {
         self.tasks.spawn("leave a sticky queue", async move {
             let QueryTask { namespace_id, namespace, workflow_id, run_id, .. } = query;
             let metadata = NamespaceMetadata { id: namespace_id.clone(), name: namespace, ..Default::default() };
-            let reset = ResetSticky { namespace: Some(metadata), workflow_id: workflow_id.clone(), run_id };
+            let reset =
+                ResetSticky { namespace: Some(metadata), workflow_id: workflow_id.clone(), run_id, evicts: false };
             let target = Target::Workflow { namespace_id: &namespace_id, workflow_id: &workflow_id };
             let op = Op { kind: Some(op::Kind::ResetSticky(reset)) };
             if let Err(error) = router.propose(target, op, Instant::now() + PROPOSE_TIMEOUT).await {

@@ -4,9 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use everstep_auth::{Authenticator, KeyStore};
-use everstep_base::config::Config;
-use everstep_cluster::tasks::Tasks;
+use everstep_auth::KeyStore;
 use everstep_cluster::{Router, SYSTEM_SHARD, Target};
 use proto::everstep::key::v1::Key;
 use statemachine::tables;
@@ -49,15 +47,6 @@ impl KeyStore for Keys {
     }
 }
 
-/// Builds the node's authenticator. Returns `None` if `auth.required` is off, so that every client may do everything.
-pub(super) fn authenticator(config: &Config, router: &Arc<Router>, tasks: &Tasks) -> Option<Arc<Authenticator>> {
-    if !config.auth.required {
-        return None;
-    }
-    config.auth.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
-    let authenticator =
-        Arc::new(Authenticator::new(&config.auth, &config.login, Arc::new(Keys { router: router.clone() })));
-    let current = authenticator.clone();
-    tasks.spawn("keys of tokens", async move { current.keep_current().await });
-    Some(authenticator)
+pub(super) fn store(router: &Arc<Router>) -> Arc<dyn KeyStore> {
+    Arc::new(Keys { router: router.clone() })
 }

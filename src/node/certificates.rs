@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use everstep_base::config::Config;
 use everstep_base::tls::{Connector, Section, ServerTls, keep_current};
+use everstep_cluster::lifecycle::Neighbours;
 use everstep_cluster::tasks::Tasks;
 
 /// TLS settings for the node's listeners and for its connections to other nodes.
@@ -33,4 +34,10 @@ impl Certificates {
             tasks.spawn("certificates", keep_current(section, seconds));
         }
     }
+}
+
+/// Returns a client for the nodes that a configuration names, with its certificates for the peer port.
+pub fn neighbours(config: &Config) -> anyhow::Result<Neighbours> {
+    let connector = Connector::new(Section::for_peers(&config.peer_tls)?.and_then(|section| section.caller));
+    Ok(Neighbours::new(config, connector))
 }

@@ -3,28 +3,29 @@
 //! Startup order: listeners, directory, matching, effects, stores, router, peer server, and bootstrap, which starts the
 //! Raft groups. Only then does the API report that it is serving.
 //!
-//! Shutdown order: report "not serving", end long polls and transfer leaderships, then stop the API, the background
-//! tasks, the Raft groups, the peer server and the stores.
+//! Shutdown order: report "not serving", end long polls and transfer leaderships, then stop the API, complete the
+//! backup if a quorum ends, and stop the background tasks, the Raft groups, the peer server and the stores.
 
 mod api_keys;
 mod certificates;
+mod empty;
 pub mod files;
 pub mod managed;
 mod memory;
 mod pages;
 mod peer_server;
+mod policy;
+mod start;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use everstep_api::{self as api, ApiParts, Frontend};
-use everstep_archive::Archive;
-use everstep_auth::LoginProvider;
-use everstep_backup::{self as backup, Source, Storages, Switch};
+use everstep_archive::{Archive, CurrentArchive};
+use everstep_backup::{self as backup, Keys};
 use everstep_base::audit::AuditLog;
 use everstep_base::config::{Config, NamespaceSeed};
 use everstep_base::listener::Listener;
@@ -32,11 +33,12 @@ use everstep_base::telemetry::traces;
 use everstep_base::tls::Connector;
 use everstep_base::{boxed, telemetry};
 use everstep_batches::Batches;
+use everstep_cluster::last_copy::{Held, complete_backup};
 use everstep_cluster::lifecycle::Phase;
 use everstep_cluster::tasks::{Fatal, Tasks};
 use everstep_cluster::{
-    AdminService, Bootstrap, BootstrapError, Directory, Namespaces, NodeMetadata, Peers, Router, RouterOptions,
-    SYSTEM_SHARD, Server, balance, bootstrap, drain, lifecycle,
+    AdminService, Bootstrap, Directory, Namespaces, NodeMetadata, Peers, Router, RouterOptions, SYSTEM_SHARD, Server,
+    balance, bootstrap, drain,
 };
 use everstep_effects::{
     CallbackSender, DispatcherParts, EffectDispatcher, LEADERSHIPS_MAX, LeaderContext, NexusSender, PollerReservations,
@@ -56,56 +58,16 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use self::certificates::Certificates;
+pub use self::certificates::neighbours;
 use self::files::Files;
 use self::peer_server::PeerServer;
+use self::policy::Follower;
+pub use self::start::{Options, Removed, run, stored_id};
 
 /// Maximum time for transferring leaderships at shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum time for stopping background tasks, and for closing the stores.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Runs a node until `stop` is cancelled or the node fails, then shuts it down gracefully.
-#[boxed]
-pub async fn run(config: Config, member_file: Option<PathBuf>, stop: CancellationToken) -> anyhow::Result<()> {
-    let ended = run_until_stopped(config.clone(), Bootstrap { member_file, ..plan(&config) }, stop).await;
-    let Err(error) = &ended else { return ended };
-    let neighbours = || anyhow::Ok(lifecycle::Neighbours::new(&config, Certificates::read(&config)?.connector));
-    if error.is::<Removed>() {
-        if !lifecycle::refuse_only_copy(&neighbours()?, &config.data_dir).await? {
-            tracing::warn!("no member has confirmed that it has this node's writes; start the node again to ask again");
-        }
-    } else if matches!(error.downcast_ref(), Some(BootstrapError::Refused(_)))
-        && storage::identity::has_replicas(&config.data_dir)?
-    {
-        // A cluster that has forgotten this node may have given its id to another one.
-        lifecycle::check_if_obsolete(&neighbours()?, &config.data_dir).await?;
-    }
-    ended
-}
-
-async fn run_until_stopped(config: Config, plan: Bootstrap, stop: CancellationToken) -> anyhow::Result<()> {
-    let node = tokio::select! {
-        node = Box::pin(Node::start_with(config, plan)) => node.map_err(name_removal)?,
-        () = stop.cancelled() => return Ok(()),
-    };
-    let failure = tokio::select! {
-        () = stop.cancelled() => None,
-        why = node.failed() => Some(why),
-    };
-    node.shutdown().await;
-    failure.map_or(Ok(()), |why| Err(name_removal(anyhow!(why))))
-}
-
-/// The error of a node that was removed from its cluster. Starting it again does not help.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct Removed(String);
-
-fn name_removal(error: anyhow::Error) -> anyhow::Error {
-    let is_removed = matches!(error.downcast_ref(), Some(Fatal::Removed(_)))
-        || matches!(error.downcast_ref(), Some(BootstrapError::Removed(_)));
-    if is_removed { Removed(error.to_string()).into() } else { error }
-}
 
 /// A running node.
 pub struct Node {
@@ -122,7 +84,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// Starts a node. Returns when it takes part in its cluster and serves the API.
+    /// Starts a node, and founds its cluster if there is none. Returns when it takes part in that and serves the API.
     #[boxed]
     pub async fn start(config: Config) -> anyhow::Result<Self> {
         let plan = plan(&config);
@@ -138,7 +100,8 @@ impl Node {
         let to_nexus_servers = config.nexus.callback_url.as_ref().map_or(0, |_| config.nexus.concurrent);
         let files = Files::claim(config.callbacks.concurrent + to_nexus_servers)?;
         let mut certificates = Certificates::read(&config)?;
-        let backup = Storages::open(&config.backup)?;
+        backup::open_own(&config.backup)?;
+        let source_keys = backup::source_keys(&config.backup)?;
         let traces = traces::Exporter::start(&config.traces, config.node_id)?;
         let listeners = Listeners::bind(&config, files, &certificates).await?;
         let metadata = listeners.metadata(&config, storage::state_stores_max(files.tables).min(replicas_max as u64))?;
@@ -146,8 +109,13 @@ impl Node {
         certificates.keep_current(&backend.tasks);
         let audit = AuditLog::open(&config.audit, config.node_id)?;
         let phase = watch::Sender::new(Phase::Running);
-        let switch = Switch::new(backend.server.clone(), backup.own.clone());
-        let admin = Arc::new(AdminService::new(backend.server.clone(), audit.clone(), switch));
+        let policy = backend.follower(config.node_id);
+        let admin = Arc::new(AdminService::new(
+            backend.server.clone(),
+            audit.clone(),
+            policy.switch.clone(),
+            policy::try_policy,
+        ));
         let peer_server = PeerServer::start(&backend, listeners.peer, &admin, audit.clone(), phase.subscribe());
 
         let namespaces = Arc::new(Namespaces::new(backend.router.clone()));
@@ -161,7 +129,7 @@ impl Node {
             archive: backend.archive.clone(),
             config: config.clone(),
             memory: Arc::new(everstep_api::Memory::new(api_memory)),
-            authenticator: api_keys::authenticator(&config, &backend.router, &backend.tasks),
+            authentication: policy.authentication.clone(),
             audit,
         };
         let frontend = Arc::new(Frontend::new(parts.clone()));
@@ -175,13 +143,13 @@ impl Node {
             tokio::spawn(served.unwrap_or_else(move |error| tasks.fail(format!("the API server ended: {error}"))));
 
         let started = tokio::select! {
-            started = backend.start(&config, &plan, backup, certificates.connector.clone()) => started,
+            started = backend.start(&plan, &policy, source_keys) => started,
             why = backend.tasks.failed() => Err(anyhow!(why)),
         };
         if let Err(error) = started {
             stop_api.cancel();
-            drop(namespaces);
-            backend.shutdown(peer_server).await;
+            drop((namespaces, policy));
+            backend.shutdown(peer_server, Default::default()).await;
             return Err(error);
         }
         warn_about_data_shards(&config, &backend.router);
@@ -242,7 +210,8 @@ impl Node {
             tracing::warn!("the API server panicked during shutdown");
         }
         drop(self.namespaces);
-        self.backend.shutdown(self.peer_server).await;
+        let held = complete_backup(&self.backend.server).await;
+        self.backend.shutdown(self.peer_server, held).await;
         if let Some(traces) = self.traces {
             storage::blocking::spawn(move || traces.stop(STOP_TIMEOUT)).await.ok();
         }
@@ -297,8 +266,7 @@ impl Listeners {
         let incarnation = storage::identify(&config.data_dir, config.node_id, rand::random())
             .with_context(|| format!("data_dir: cannot use {}", config.data_dir.display()))?;
         let others = config.peers.iter().filter(|peer| peer.id != config.node_id).count();
-        // A pod of the Helm chart has all nodes in `join`.
-        let others = if config.join.contains(&node.peer_address) { config.join.len() - 1 } else { others };
+        let others = if config.joins_itself() { config.join.len() - 1 } else { others };
         let (started, configured_nodes) = (everstep_base::clock::now(), u32::try_from(others + 1).unwrap_or(u32::MAX));
         let (chaos, placement) = (config.chaos, config.placement.clone());
         Ok(NodeMetadata {
@@ -309,8 +277,6 @@ impl Listeners {
             configured_nodes,
             replicas_max: u32::try_from(replicas_max).unwrap_or(u32::MAX),
             names_no_member: others == 0 && config.join.is_empty(),
-            wants_lease: config.backup.lease && config.backup.storage.is_some(),
-            breaks_lease: config.backup.break_lease && config.backup.storage.is_none(),
             node,
             placement,
         })
@@ -332,7 +298,7 @@ struct Backend {
     router: Arc<Router>,
     server: Arc<Server>,
     matching: Matching,
-    archive: Arc<Archive>,
+    archive: Arc<CurrentArchive>,
     dispatcher: Arc<EffectDispatcher>,
     homes: Arc<QueueHomes>,
     nexus: Arc<NexusSender>,
@@ -392,13 +358,11 @@ impl Backend {
         };
         let server = Server::new(options, metadata).inspect_err(|_| matching.stop())?;
         let router = server.router.clone();
-        let (bytes_max, is_continuous) = (config.backup.log_bytes_max, config.backup.storage.is_some());
-        server.hold_logs(everstep_raft::LogHoldOptions { bytes_max, is_continuous });
         tasks.spawn("proposals of matching", TaskProposer::new(router.clone(), tasks.clone()).run(requested));
         tasks.spawn("counts of running tasks", count_running_tasks(router.clone(), matching.clone()));
         let processed = Batches::new(router.clone(), config.batches.clone());
         let batches = Arc::new(move |shard, changed| processed.clone().process(shard, changed).boxed());
-        let archive = Archive::new(server.clone(), archive_storage, config.archive.delay, memory_bytes);
+        let archive = CurrentArchive::new(server.clone(), archive_storage, config.archive.delay, memory_bytes);
         let (uploading, config) = (archive.clone(), Arc::new(config.clone()));
         let callbacks = CallbackSender::new(router.clone(), config.clone());
         let nexus = NexusSender::new(router.clone(), matching.clone(), config.clone());
@@ -416,10 +380,17 @@ impl Backend {
         Ok(Self { groups, peers, router, server, matching, archive, dispatcher, homes, nexus, tasks })
     }
 
+    fn follower(&self, node_id: u64) -> Arc<Follower> {
+        let own = self.peers.node(node_id).unwrap_or_default();
+        let source = backup::Source::new(self.peers.connector().clone(), vec![own.peer_address]);
+        Follower::new(self.server.clone(), self.tasks.clone(), source, self.archive.clone())
+    }
+
     /// Stops all parts and waits until the stores are closed, which happens when their last user is dropped.
-    async fn shutdown(self, peer_server: PeerServer) {
+    async fn shutdown(self, peer_server: PeerServer, held: Held) {
         self.tasks.shutdown(STOP_TIMEOUT).await;
         self.groups.shutdown().await;
+        held.release(&self.server).await;
         peer_server.shutdown().await;
         self.matching.stop();
         let databases = self.groups.resources().databases.clone();
@@ -431,44 +402,18 @@ impl Backend {
 
     /// Starts the shards, and the background tasks that follow a primary's backup and keep this cluster's own up to date. If a
     /// standby was promoted while this cluster was down, seals the cluster first, so that it acknowledges no write.
-    async fn start(
-        &self,
-        config: &Config,
-        plan: &Bootstrap,
-        storages: Storages,
-        connector: Connector,
-    ) -> anyhow::Result<()> {
-        let rebuilt = backup::rebuild_own_shards(self.server.clone(), storages.source_keys.clone());
-        self.tasks.spawn("shards from the backup", rebuilt);
+    async fn start(&self, plan: &Bootstrap, policy: &Arc<Follower>, source_keys: Keys) -> anyhow::Result<()> {
+        self.tasks
+            .spawn("shards from the backup", backup::rebuild_own_shards(self.server.clone(), source_keys.clone()));
         let is_new = !self.groups.has_data(SYSTEM_SHARD);
-        bootstrap(&self.server, plan, &|| self.dispatcher.configure_all()).await?;
-        self.matching.open();
-        self.tasks.spawn("standby", backup::follow(self.server.clone(), storages.source_keys));
-        let fence = storages.own.map(|storage| backup::Fence { storage, server: self.server.clone() });
-        if self.server.neglects_lease(is_new).await? {
-            match &fence {
-                Some(fence) => fence.give_up_lease().await?,
-                None => anyhow::ensure!(
-                    config.backup.break_lease,
-                    "backup.storage is missing, but standbys rely on this cluster's lease there: copy [backup] from another node. To give \
-                     the lease up, first restart all nodes with that storage and `backup.lease = false`. If the storage cannot be reached, stop all standbys, make \
-                     sure that none was promoted, and set `backup.break_lease = true`"
-                ),
-            }
-            self.server.directory.require_lease(false);
-            tracing::warn!(is_storage_told = fence.is_some(), "this node now accepts writes without a lease");
-        }
-        let Some(fence) = fence else {
-            self.server.directory.set_unchecked(false);
-            return Ok(());
+        let on_open = || {
+            self.dispatcher.configure_all();
+            policy.follow_stored();
         };
-        let storage = fence.storage.clone();
-        fence.wait_until_checked().await;
-        self.tasks.spawn("fence", fence.watch(config.backup.log_every));
-        let own = self.peers.node(config.node_id).unwrap_or_default();
-        let source = Source::new(connector, vec![own.peer_address]);
-        self.tasks.spawn("backup", backup::archive(config.backup.clone(), storage, source, self.server.clone()));
-        Ok(())
+        bootstrap(&self.server, plan, &on_open).await?;
+        self.matching.open();
+        self.tasks.spawn("standby", backup::follow(self.server.clone(), source_keys));
+        policy.start(is_new).await
     }
 }
 
@@ -553,13 +498,7 @@ async fn serve_operators(
     }
     if let Some(address) = config.listen.web {
         let listener = bind("listen.web", address).await?;
-        web::serve(
-            listener,
-            pages::services(parts, frontend.clone(), admin, stop),
-            config.web.clone(),
-            LoginProvider::new(&config.login),
-            stop.clone(),
-        );
+        web::serve(listener, pages::services(parts, frontend.clone(), admin, stop), config.web.clone(), stop.clone());
     }
     Ok(())
 }

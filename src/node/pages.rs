@@ -32,7 +32,7 @@ pub(super) fn services(
         admin,
         concurrency: Arc::new(ConcurrencyService { frontend: frontend.clone() }),
         inspect: Arc::new(Inspector { frontend, backlogs }),
-        authenticator: parts.authenticator.clone(),
+        authentication: parts.authentication.clone(),
         audit: parts.audit.clone(),
         caches: Default::default(),
         memory: everstep_web::Memory::new(parts.memory.bytes),

@@ -176,8 +176,7 @@ impl Identity {
             *self.earlier_member.lock() = from;
         }
         if !self.is_open.load(Ordering::Acquire) {
-            let own = self.origin();
-            if origin.uuid.is_some() && (origin.uuid == own.uuid || (own.is_known() && own.uuid.is_none())) {
+            if origin.uuid.is_some() && origin.uuid == self.origin().uuid {
                 *self.early_caller.lock() = from;
             }
             return Err(Status::unavailable("this node is starting"));
@@ -201,7 +200,7 @@ impl Identity {
         *self.earlier_member.lock()
     }
 
-    /// Returns a node that has called before this one accepted calls: of its cluster, or of any if it is about to found one.
+    /// Returns a node of its cluster that has called before this one accepted calls.
     pub fn early_caller(&self) -> Option<u64> {
         *self.early_caller.lock()
     }

@@ -44,6 +44,11 @@ impl LogHold {
         state.copied = state.copied.max(index);
     }
 
+    /// Holds the entire log again, for a backup in another storage.
+    pub fn forget_copies(&self) {
+        self.0.lock().copied = 0;
+    }
+
     /// Keeps the entries after `index` from being purged for the next `LEASE`.
     pub fn lease(&self, index: u64) {
         self.0.lock().lease = Some((index, Instant::now()));

@@ -17,7 +17,7 @@ use super::recover::only_voter;
 use super::shard_time::ShardTime;
 use super::types::{Command, RaftEntry, RaftPayload};
 use super::{Binary, EffectSink, ReadView, Replica, StoppedNode, codec};
-use crate::storage::{Checkpoint, LogId, ShardLog, SnapshotReceiver, StateStore, StoreError};
+use crate::storage::{Checkpoint, LogId, ShardLog, SnapshotReceiver, StateStore, StoreError, Vote};
 
 const REPLAY_BYTES_MAX: usize = 4 << 20;
 
@@ -148,6 +148,19 @@ impl Rebuild {
         let mut batch = Batch::default();
         batch.push((entry, None));
         self.apply_batch(batch)
+    }
+
+    /// Makes the entries durable that were applied to an existing replica, as if a leader had sent them in a snapshot.
+    pub fn keep_as_follower(self) -> Result<(), StoreError> {
+        let Some(applied) = self.store().progress().applied else { return Ok(()) };
+        if self.log.contains(applied)? {
+            return Ok(());
+        }
+        if self.log.vote().is_none_or(|vote| vote.term < applied.term) {
+            self.log.save_vote(Vote { term: applied.term, node: applied.leader, committed: true }, Box::new(|| {}))?;
+        }
+        self.store().flush()?;
+        restart_after(applied, &self.log, self.store())
     }
 
     /// Makes this node the shard's only voter, and makes the rebuilt replica durable.

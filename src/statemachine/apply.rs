@@ -209,6 +209,7 @@ fn rule_of(kind: &Kind) -> Option<Rule> {
         Kind::PutSettings(_) | Kind::CopyLimits(_) => Some(Rule::LiveSettings),
         Kind::Concurrency(_) => Some(Rule::KeyConcurrency),
         Kind::Archive(_) => Some(Rule::Archival),
+        Kind::Policy(_) => Some(Rule::ClusterPolicy),
         _ => None,
     }
 }
@@ -281,6 +282,7 @@ fn decide(ctx: &mut Context<'_, '_>, kind: &Kind) -> Decided<answer::Kind> {
         Kind::SealShard(op) => access::seal(ctx, op),
         Kind::AssignSlots(op) => access::assign_slots(ctx, op),
         Kind::SetSurvival(op) => system::cluster::set_survival(ctx, op),
+        Kind::Policy(op) => system::policy::decide(ctx, op),
         Kind::SetReplicas(op) => system::placement::set_replicas(ctx, op),
         Kind::ChangeShards(op) => system::shards::change(ctx, op),
         Kind::RetireShard(op) => split::retire(ctx, op),

@@ -279,6 +279,12 @@ rules! {
     /// A retry and a cron run keep `run_gap_min`, like a continue-as-new and as on Temporal.
     RunGapBeforeRetries since V4;
 
+    // Policy and restores
+    /// The cluster stores its authentication, backup and archive, and whether it has a standby.
+    ClusterPolicy since V5;
+    /// After a loss, workers' caches of a run are distrusted for a day from the run's next task, however long it has been idle.
+    IdleRunsDistrustCaches since V5;
+
     // Retention and the archive
     /// A namespace that is deleted just after its archival was enabled still hands its closed runs to the archive.
     WaitingRunsReachArchive since V5;

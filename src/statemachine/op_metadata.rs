@@ -70,6 +70,7 @@ pub fn is_about_members(kind: &op::op::Kind) -> bool {
             | Kind::SettleShard(_)
             | Kind::PreferLeader(_)
             | Kind::SetSurvival(_)
+            | Kind::Policy(_)
             | Kind::SetReplicas(_)
             | Kind::ChangeShards(_)
             | Kind::SwitchFormat(_)
@@ -107,7 +108,7 @@ pub fn purpose(op: &op::Op) -> Purpose {
         | K::JoinNode(_) | K::RemoveNode(_) | K::FinishNode(_) | K::DrainNode(_) | K::PlaceShard(_)
         | K::SettleShard(_) | K::PreferLeader(_) | K::SwitchFormat(_) | K::Key(_) | K::SetNamespaceLimits(_)
         | K::Release(_) | K::Resync(_) | K::TimeZones(_) | K::SealShard(_) | K::AssignSlots(_)
-        | K::SetSurvival(_) | K::SetReplicas(_) | K::ChangeShards(_) | K::RetireShard(_)
+        | K::SetSurvival(_) | K::SetReplicas(_) | K::ChangeShards(_) | K::RetireShard(_) | K::Policy(_)
         | K::PutSettings(_) | K::CopyLimits(_) | K::Concurrency(_) | K::Archive(_) => Purpose::Upkeep,
     }
 }

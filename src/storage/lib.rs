@@ -77,7 +77,7 @@ pub use options::{Resources, background_jobs, state_stores_max};
 pub use read_view::ReadView;
 pub use receive::SnapshotReceiver;
 pub use replica_directory::ReplicaDirectory;
-pub use restoring::RestoringDirectory;
+pub use restoring::{RestoringDirectory, check_finished};
 pub use send::SnapshotReader;
 pub use shard_log::ShardLog;
 pub use split::FIRST_ENTRY;

@@ -75,7 +75,7 @@ impl RestoringDirectory {
 }
 
 /// Fails if a restore of the directory was not finished.
-pub(super) fn check_finished(directory: &Path) -> Result<(), StoreError> {
+pub fn check_finished(directory: &Path) -> Result<(), StoreError> {
     match directory.join(UNFINISHED).exists() {
         false => Ok(()),
         true => Err(StoreError::io(

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use everstep_auth::{Access, Authenticator, Caller, Grant, Refusal};
+use everstep_auth::{Access, Authentication, Caller, Grant, Refusal};
 use everstep_base::audit::{AuditLog, method_of};
 use everstep_base::listener::Client;
 use prost::Name;
@@ -41,8 +41,7 @@ pub struct Services {
     pub inspect: Arc<dyn Inspect>,
     pub caches: Caches,
     pub memory: Memory,
-    /// `None` if authentication is off, so that every user may do everything.
-    pub authenticator: Option<Arc<Authenticator>>,
+    pub authentication: Authentication,
     /// `None` if no audit log is configured.
     pub audit: Option<Arc<AuditLog>>,
 }
@@ -60,7 +59,7 @@ pub(super) struct Api {
 impl Api {
     /// Returns the API for an anonymous user, or `None` if the server requires a login.
     pub(super) fn open(services: &Arc<Services>, client: Option<Client>) -> Option<Self> {
-        services.authenticator.is_none().then(|| Self {
+        (!services.authentication.is_required()).then(|| Self {
             services: services.clone(),
             caller: None,
             client,
@@ -75,7 +74,7 @@ impl Api {
         secret: &str,
     ) -> Result<Self, Refusal> {
         let authenticator =
-            services.authenticator.as_ref().ok_or_else(|| Refusal::Denied("nobody needs a login".into()))?;
+            services.authentication.current().ok_or_else(|| Refusal::Denied("nobody needs a login".into()))?;
         let from = client.as_ref().and_then(|client| client.address);
         let caller = authenticator.user(secret).await.inspect_err(|refusal| refusal.log("a login", "", from))?;
         Ok(Self { services: services.clone(), caller: Some(caller), client, turn: Arc::default() })
@@ -104,7 +103,7 @@ impl Api {
     fn is_granted(&self, path: &str, allows: impl FnOnce(&Grant) -> bool) -> bool {
         match &self.caller {
             Some(caller) => Grant::new(caller.clone(), Access::of(path)).is_some_and(|grant| allows(&grant)),
-            None => self.services.authenticator.is_none(),
+            None => !self.services.authentication.is_required(),
         }
     }
 
@@ -118,7 +117,7 @@ impl Api {
     fn request<T: Message + Name>(&self, path: &str, message: T) -> Result<Request<T>, Status> {
         let mut request = Request::new(message);
         request.set_timeout(CALL_TIMEOUT);
-        if self.services.authenticator.is_some() {
+        if self.services.authentication.is_required() {
             let grant = self.caller.clone().and_then(|caller| Grant::new(caller, Access::of(path)));
             let grant = grant.ok_or_else(|| self.refuse(path, request.get_ref()))?;
             request.extensions_mut().insert(grant);

@@ -16,6 +16,7 @@ use axum::http::header::{CONTENT_SECURITY_POLICY, COOKIE, HOST, HeaderName, Head
 use axum::http::{HeaderMap, Method};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
+use everstep_auth::Authentication;
 use everstep_base::config::Web;
 use everstep_base::config::hosts::{host_name, is_private_host};
 
@@ -33,7 +34,7 @@ const FIXED: [(&str, &str); 5] = [
 #[derive(Clone)]
 pub struct Guard {
     pub settings: Arc<Web>,
-    pub needs_login: bool,
+    pub authentication: Authentication,
 }
 
 /// Refuses changes that fail the cross-site or host name check, and adds the security headers to every response.
@@ -92,7 +93,7 @@ impl Guard {
     }
 
     fn knows(&self, host: &str) -> bool {
-        self.needs_login
+        self.authentication.is_required()
             || is_private_host(host)
             || self.settings.hosts.iter().any(|known| known.eq_ignore_ascii_case(host_name(host)))
     }
@@ -146,7 +147,8 @@ mod tests {
         let settings = Arc::new(Web { hosts: vec!["flows.example.com".into()], ..Web::default() });
         let knows = |host: &'static str, needs_login| {
             let headers = HeaderMap::from_iter([(HOST, HeaderValue::from_static(host))]);
-            Guard { settings: settings.clone(), needs_login }.knows_host(&headers)
+            Guard { settings: settings.clone(), authentication: crate::tests::authentication(needs_login) }
+                .knows_host(&headers)
         };
         for host in [
             "localhost:8233",

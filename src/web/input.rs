@@ -166,12 +166,12 @@ pub(super) fn payload(json: &str) -> Payload {
     Payload { metadata, data: data.to_owned().into(), ..Payload::default() }
 }
 
-/// Reads a duration such as `30s`; a number alone means seconds.
+/// Reads a duration such as `30s`.
 pub fn duration(name: &str, text: &str) -> Result<Option<Duration>, Status> {
     if text.trim().is_empty() {
         return Ok(None);
     }
-    let read = duration::parse_argument(text).map_err(|error| Status::invalid_argument(format!("{name}: {error}")))?;
+    let read = duration::parse(text).map_err(|error| Status::invalid_argument(format!("{name}: {error}")))?;
     Ok(Duration::try_from(read).ok())
 }
 

@@ -19,7 +19,6 @@ use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Router};
-use everstep_auth::LoginProvider;
 use everstep_base::config::Web;
 use everstep_base::listener::{Client, Listener};
 use tokio_util::sync::CancellationToken;
@@ -62,16 +61,9 @@ const PAGE_TIMEOUT: Duration = Duration::from_secs(15);
 type User = Extension<Api>;
 
 /// Serves the web UI in the background until `stop` is cancelled.
-pub fn serve(
-    listener: Listener,
-    services: Services,
-    settings: Web,
-    provider: Option<LoginProvider>,
-    stop: CancellationToken,
-) {
-    let provider = provider.map(Arc::new);
+pub fn serve(listener: Listener, services: Services, settings: Web, stop: CancellationToken) {
     let (is_encrypted, passes_token) = (listener.is_encrypted(), settings.codec_pass_access_token);
-    let login = Login { services: Arc::new(services), provider, is_encrypted, passes_token };
+    let login = Login { services: Arc::new(services), is_encrypted, passes_token };
     run(listener, router(login, Arc::new(settings)), stop);
 }
 
@@ -85,7 +77,7 @@ fn run(listener: Listener, app: Router, stop: CancellationToken) {
 }
 
 fn router(login: Login, settings: Arc<Web>) -> Router {
-    let guard = Guard { settings: settings.clone(), needs_login: login.services.authenticator.is_some() };
+    let guard = Guard { settings: settings.clone(), authentication: login.services.authentication.clone() };
     let pages = routes::pages(login.services.memory.file_bytes_max)
         .layer(middleware::from_fn(memory::wait_if_large))
         .route("/codec-token", get(login::codec_token))

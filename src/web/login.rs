@@ -16,7 +16,7 @@ use axum::http::header::{ORIGIN, SET_COOKIE};
 use axum::http::{HeaderMap, StatusCode};
 use axum::middleware::Next;
 use axum::response::{AppendHeaders, IntoResponse, Redirect, Response};
-use everstep_auth::{LoginProvider, Refusal, is_session};
+use everstep_auth::{Authenticator, LoginProvider, Refusal, is_session};
 use everstep_base::listener::Client;
 use serde::Deserialize;
 use tonic::Status;
@@ -40,8 +40,6 @@ const UNAVAILABLE: &str = "The login cannot be checked now. Try again in a momen
 #[derive(Clone)]
 pub(super) struct Login {
     pub(super) services: Arc<Services>,
-    /// The SSO identity provider. Without one, users log in with an API key or a token.
-    pub(super) provider: Option<Arc<LoginProvider>>,
     /// True if the web UI's port accepts only TLS connections.
     pub(super) is_encrypted: bool,
     /// True if the web UI's JavaScript may fetch the user's token, to send it to a codec server.
@@ -94,7 +92,7 @@ pub(super) async fn codec_token(State(login): State<Login>, headers: HeaderMap) 
             pages::error::not_found("There is no such page.").into_response()
         }
         Some(token) => token.to_owned().into_response(),
-        None if login.services.authenticator.is_none() => {
+        None if !login.services.authentication.is_required() => {
             pages::error::forbidden("Users have no token without a login.").into_response()
         }
         None => pages::error::forbidden("Your login has no access token that fits into a cookie. Log in again.")
@@ -133,12 +131,19 @@ pub(super) async fn log_out(State(login): State<Login>) -> Response {
 }
 
 impl Login {
+    /// Returns the SSO identity provider, if the policy has one, with the authenticator that it belongs to.
+    fn provider(&self) -> Option<(Arc<LoginProvider>, Arc<Authenticator>)> {
+        let authenticator = self.services.authentication.current()?;
+        Some((authenticator.provider.clone()?, authenticator))
+    }
+
     fn form(&self, mistake: &str, next: &Destination) -> Page {
-        pages::login::form(mistake, self.provider.is_some(), next)
+        pages::login::form(mistake, self.provider().is_some(), next)
     }
 
     /// Authenticates the session cookie and returns the API for its user.
     async fn user(&self, client: Option<Client>, headers: HeaderMap) -> Result<Api, Refusal> {
+        self.services.authentication.current().map_or(Ok(()), |it| it.require_decided())?;
         let secret = cookie(&headers, COOKIE_NAME).ok_or_else(|| Refusal::Denied("there is no cookie".into()))?;
         Api::log_in(&self.services, client, secret).await
     }
@@ -148,7 +153,7 @@ impl Login {
     }
 
     fn cookie_attributes(&self, lifetime: Duration) -> String {
-        let is_encrypted = self.is_encrypted || self.provider.as_ref().is_some_and(|provider| provider.is_encrypted());
+        let is_encrypted = self.is_encrypted || self.provider().is_some_and(|(provider, _)| provider.is_encrypted());
         let secure = if is_encrypted { "; Secure" } else { "" };
         format!("HttpOnly; SameSite=Lax; Max-Age={}{secure}", lifetime.as_secs())
     }

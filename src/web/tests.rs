@@ -304,15 +304,19 @@ fn services() -> Services {
         concurrency: hostile.clone(),
         inspect: hostile,
         caches: Default::default(),
-        authenticator: None,
+        authentication: Default::default(),
         audit: None,
     }
 }
 
-fn login(needs_login: bool) -> Login {
+pub(crate) fn authentication(needs_login: bool) -> everstep_auth::Authentication {
     let authenticator = Authenticator::new(&Default::default(), &Default::default(), Arc::new(Keys::default()));
-    let services = Services { authenticator: needs_login.then(|| Arc::new(authenticator)), ..services() };
-    Login { services: Arc::new(services), provider: None, is_encrypted: needs_login, passes_token: false }
+    needs_login.then(|| Arc::new(authenticator)).into()
+}
+
+fn login(needs_login: bool) -> Login {
+    let services = Services { authentication: authentication(needs_login), ..services() };
+    Login { services: Arc::new(services), is_encrypted: needs_login, passes_token: false }
 }
 
 fn pages(login: Login) -> Router {

@@ -56,7 +56,8 @@ impl<'f> Server<'f> {
         let config = format!("node_id = {id}\ndata_dir = 'data-{id}'\n{settings}\n{listen}");
         fs_err::write(folder.join(format!("{id}.toml")), config).expect("written");
         let log = fs_err::File::create(folder.join(format!("{id}.log"))).expect("created").into_parts().0;
-        let process = everstep(folder, &format!("server --config {id}.toml")).stderr(log).spawn().expect("it runs");
+        let process =
+            everstep(folder, &format!("server --init --config {id}.toml")).stderr(log).spawn().expect("it runs");
         Self { folder, id, api, peer, web, metrics, process }
     }
 
@@ -113,15 +114,19 @@ fn config_check_finds_what_would_stop_a_node_or_its_clients() {
         ("[audit]\nfile = 'gone/audit.jsonl'".into(), "audit.file"),
         ("data_dir = 'certs/ca.pem/data'".into(), "data_dir"),
         ("[traces]\nendpoint = 'http://127.0.0.1: 1'".into(), "traces.endpoint"),
-        (tokens.replace("http://127.0.0.1:1/keys", "certs/ca.pem"), "not a JSON Web Key Set"),
+        (tokens.into(), "token_audience"),
+        (tokens.replace("http://127.0.0.1:1/keys", "certs/ca.pem") + "token_audience = 'a'", "not a JSON Web Key Set"),
+        ("[listen]\napi = ':7233'".into(), "insecure = true"),
         (format!("{tokens}{login}client_secret_file = 'gone'"), "login.client_secret_file"),
-        (format!("{tokens}{login}parameters = {{ state = 'a' }}"), "login.parameters"),
+        (format!("{tokens}{login}client_secret_file = 'a'\nparameters = {{ state = 'a' }}"), "login.parameters"),
     ];
     for (settings, expected) in mistakes {
         let (is_valid, _, errors) = check(&settings);
         assert!(!is_valid && errors.contains(expected), "{settings}: {errors}");
     }
-    for (settings, warning) in [(PEER_TLS.replace("certs", "old"), "expires soon"), (tokens.into(), "token_audience")] {
+    for (settings, warning) in
+        [(PEER_TLS.replace("certs", "old"), "expires soon"), (format!("insecure = true\n{tokens}"), "token_issuer")]
+    {
         let (is_valid, _, errors) = check(&settings);
         assert!(is_valid && errors.starts_with("warning: ") && errors.contains(warning), "{settings}: {errors}");
     }
@@ -176,6 +181,8 @@ async fn empty_tls_variables_count_as_unset() {
 async fn an_expired_certificate_is_logged_with_its_cause_and_only_once() {
     let folder = testkit::tempdir();
     certificates(folder.path(), "certs", 830);
+    // A first start has a listener of its own while the node is empty, so count the lines of the second.
+    Server::start(folder.path(), 1, PEER_TLS).logs(" serving ").await;
     let first = Server::start(folder.path(), 1, PEER_TLS);
     first.logs(" serving ").await;
     // Connect like two port probes, two clients that leave after the first byte of the TLS handshake, and a plain HTTP

@@ -112,7 +112,7 @@ impl Drop for Process {
 fn spawn(config: &Path, environment: &[(&str, &str)]) -> Child {
     let log = fs_err::File::options().create(true).append(true).open(config.with_extension("log"));
     Command::new(env!("CARGO_BIN_EXE_everstep"))
-        .args(["server", "--config"])
+        .args(["server", "--init", "--config"])
         .arg(config)
         .envs(environment.iter().copied())
         .stdin(Stdio::null())

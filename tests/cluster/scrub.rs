@@ -31,7 +31,7 @@ async fn replicas_are_compared_under_load() {
     crate::restarts::until("the starting node answers", async || {
         let refused = scrub(lost.peer.to_string()).await;
         assert!(!refused.status.success(), "nothing was compared");
-        String::from_utf8_lossy(&refused.stderr).contains("still starting")
+        String::from_utf8_lossy(&refused.stderr).contains("data directory is empty, and it waits")
     })
     .await;
 

@@ -16,7 +16,7 @@ fn a_node_outlives_its_terminal() {
     let file = directory.path().join("everstep.toml");
     fs_err::write(&file, config.to_toml().expect("it can be written")).expect("written");
     let mut node = Command::new(env!("CARGO_BIN_EXE_everstep"))
-        .args(["server", "--config"])
+        .args(["server", "--init", "--config"])
         .arg(&file)
         .stdin(Stdio::null())
         .stderr(Stdio::piped())

@@ -80,6 +80,7 @@ class Journey:
             machine.configure(example, number)
             machine.run("everstep config check /etc/everstep/everstep.toml")
             machine.start("everstep server --config everstep.toml")
+        self.machines[2].run("everstep init --config /etc/everstep/everstep.toml")
         for number in (1, 2, 3):
             self.machines[number].await_start()
         self.run(1, "monitoring.md", "until everstep cluster status")
@@ -120,6 +121,17 @@ class Journey:
         ):
             self.run(1, "membership.md", command)
         self.machines[1].run("everstep cluster upgrade")
+
+    def change_policy(self):
+        """The cluster gets a continuous backup, and loses it again."""
+        machine = self.machines[1]
+        status = "everstep cluster status --address 10.0.0.3:7234 || true"
+        for section, has_backup in ((self.manual.configuration("policy.md", "[backup]"), True), ("[backup]", False)):
+            (machine.folder / "policy.toml").write_text(machine.own(section))
+            self.run(1, "policy.md", "everstep cluster policy --from", answer="yes\n")
+            self.manual.ran.add(("policy.md", "everstep cluster policy"))
+            assert ("[backup]" in self.machines[2].run("everstep cluster policy")) == has_backup
+            assert ("No continuous backup" in self.machines[3].run(status)) != has_backup
 
     def replace(self):
         """Node 3 is lost, and node 4 takes its place."""
@@ -171,6 +183,7 @@ class Journey:
         self.secure()
         moment = self.back_up()
         self.maintain()
+        self.change_policy()
         self.replace()
         self.recover()
         self.restore(moment)

@@ -2,6 +2,7 @@
 
 import os
 import pathlib
+import re
 import signal
 import subprocess
 import sys
@@ -37,11 +38,14 @@ class Machine:
             ("0.0.0.0:", f"{self.address}:"),
             ("/var/lib/everstep", f"{self.folder}/var/lib/everstep"),
             ("/etc/everstep", f"{self.folder}/etc/everstep"),
+            ('"/backups', f'"{self.folder.parent}/continuous'),
         ):
             text = text.replace(written, here)
         return text
 
     def configure(self, text, node_id):
+        # All these machines have loopback addresses. tests/api runs nodes with certificates.
+        text = re.sub(r"\[(peer_)?tls\]\n(.+\n)+", "", text)
         lines = [f"node_id = {node_id}" if line.startswith("node_id") else line for line in self.own(text).splitlines()]
         for path in (self.folder / "everstep.toml", self.folder / "etc/everstep/everstep.toml"):
             path.write_text("\n".join(lines) + "\n")

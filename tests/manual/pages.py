@@ -12,6 +12,7 @@ FOR_OPERATORS = (
     "disaster-recovery.md",
     "membership.md",
     "monitoring.md",
+    "policy.md",
     "quotas.md",
     "repair.md",
     "tls.md",
@@ -34,6 +35,7 @@ NOT_FOLLOWED = {
     "reference/quarantine.md": "needs a server with a bug",
     "settings.md": "tests/migration runs its commands",
     "standby.md": "needs two clusters and a bucket",
+    "upgrade.md": "scripts/upgrade runs its commands",
     "zones-and-regions.md": "injects faults into five nodes for half a minute",
 }
 

@@ -67,6 +67,7 @@ ops! {
     SettleShard by SettleShard;
     PreferLeader by PreferLeader;
     SetSurvival since Locations by SetSurvival;
+    Policy since ClusterPolicy by ChangePolicy;
     SetReplicas since ReplicasOnVoters by SetReplicas;
     ChangeShards since Splits by Split;
     PutSettings since LiveSettings by PutSettings;

@@ -22,10 +22,15 @@ def site(tmp_path_factory):
     folder, port = tmp_path_factory.mktemp("login"), free_port()
     provider = Provider(folder)
     threading.Thread(target=provider.serve_forever, daemon=True).start()
+    (folder / "session.secret").write_text("0123456789abcdef" * 4)
     (folder / "node.toml").write_text(f"""
         listen = {{ api = "127.0.0.1:0", peer = "127.0.0.1:0", web = "127.0.0.1:{port}" }}
         tls = {{ certificate = "{os.environ["EVERSTEP_TLS_CERT"]}", key = "{os.environ["EVERSTEP_TLS_KEY"]}" }}
-        login = {{ issuer = "{provider.issuer}", client_id = "{CLIENT_ID}", url = "https://localhost:{port}/ui" }}
+        [login]
+        issuer = "{provider.issuer}"
+        client_id = "{CLIENT_ID}"
+        url = "https://localhost:{port}/ui"
+        session_secret_file = "session.secret"
         [web]
         public_path = "/ui"
         codec = "http://127.0.0.1:{os.environ["EVERSTEP_CODEC_PORT"]}/codec"
@@ -38,7 +43,7 @@ def site(tmp_path_factory):
         groups = {{ {ROLE} = ["temporal-system:admin"] }}
     """)
     log = folder / "node.log"
-    command = [os.environ["EVERSTEP"], "server", "--config", "node.toml"]
+    command = [os.environ["EVERSTEP"], "server", "--init", "--config", "node.toml"]
     with log.open("w") as errors, running(command, cwd=folder, stderr=errors) as node:
         await_log(node, log, " serving ")
         yield SimpleNamespace(url=f"https://localhost:{port}/ui", provider=provider)

@@ -11,8 +11,8 @@ use std::sync::Arc;
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::Response;
-use everstep_base::config::Config;
 use everstep_base::config::hosts::{host_name, is_private_host, matches};
+use everstep_base::config::{Config, LiveConfig};
 use http::header::{AUTHORIZATION, HOST, ORIGIN};
 use http::request::Parts;
 use http::{HeaderName, HeaderValue};
@@ -27,9 +27,9 @@ const FIXED: [(&str, &str); 3] = [
     ("cache-control", "no-store"),
 ];
 
-pub(super) async fn protect(State(config): State<Arc<Config>>, request: Request, next: Next) -> Response {
+pub(super) async fn protect(State(live): State<Arc<LiveConfig>>, request: Request, next: Next) -> Response {
     let (head, body) = request.into_parts();
-    let mut response = match objection(&config, &head) {
+    let mut response = match objection(&live.cluster(), &head) {
         Some(why) => Style::of(&head.uri, &head.headers).error(&Status::permission_denied(why)),
         None => next.run(Request::from_parts(head, body)).await,
     };

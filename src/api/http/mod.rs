@@ -67,7 +67,7 @@ pub(super) async fn serve(listener: Listener, gateway: Gateway) {
     let (windows, stop) = (gateway.frontend.memory.windows, gateway.stop.clone());
     let app = routes()
         .layer(middleware::from_fn_with_state(gateway.clone(), supervise))
-        .layer(middleware::from_fn_with_state(gateway.frontend.config.clone(), browsers::protect))
+        .layer(middleware::from_fn_with_state(gateway.frontend.live.clone(), browsers::protect))
         .with_state(gateway);
     connections::serve(listener, app, windows, stop).await;
 }

@@ -198,7 +198,7 @@ fn lost_at(frontend: &Frontend) -> Result<i64, ApiError> {
 
 /// Returns where an imported namespace can go on archiving.
 fn archive_uri(frontend: &Frontend) -> Option<String> {
-    frontend.archive.uri().filter(|_| frontend.has(Rule::Archival))
+    frontend.archive.get().uri().filter(|_| frontend.has(Rule::Archival))
 }
 
 async fn change(frontend: &Frontend, call: Call<ChangeMigrationRequest>) -> Result<ChangeMigrationResponse, ApiError> {

@@ -38,16 +38,18 @@ pub(crate) async fn prepare(
     let enables = settings::is_enabled(wanted);
     if let Some(namespace) = stored.filter(|namespace| namespace.archival.is_some()) {
         if enables {
-            in_time(deadline, frontend.archive.check_storage(namespace)).await?;
+            in_time(deadline, frontend.archive.get().check_storage(namespace)).await?;
         }
         return Ok(None);
     }
     // As on Temporal, a cluster without an archive ignores a URI that it need not use.
-    if !enables && (!settings::has_uri(wanted) || frontend.archive.uri().is_none() || !frontend.has(Rule::Archival)) {
+    if !enables
+        && (!settings::has_uri(wanted) || frontend.archive.get().uri().is_none() || !frontend.has(Rule::Archival))
+    {
         return Ok(None);
     }
     frontend.require("archives", Rule::Archival)?;
-    in_time(deadline, frontend.archive.create_root()).await.map(Some)
+    in_time(deadline, frontend.archive.get().create_root()).await.map(Some)
 }
 
 /// Waits until all shards follow a namespace's archival, so that retention deletes no further run that should be archived.
@@ -58,7 +60,7 @@ pub(super) async fn await_shards(
 ) -> Result<(), ApiError> {
     let late =
         |error| ApiError::Unavailable(format!("the change is stored, but not all shards follow it yet: {error}"));
-    frontend.archive.configure_shards(namespace, deadline).await.map_err(late)
+    frontend.archive.get().configure_shards(namespace, deadline).await.map_err(late)
 }
 
 fn is_not_found(error: &ApiError) -> bool {
@@ -78,7 +80,7 @@ pub(super) async fn read_instead<T, R: Read>(
         return Err(error);
     }
     let deadline = call.until(CALL_TIMEOUT);
-    let rows = in_time(deadline, frontend.archive.open(namespace, ids, deadline)).await?;
+    let rows = in_time(deadline, frontend.archive.get().open(namespace, ids, deadline)).await?;
     let rows = rows.ok_or_else(|| missing(ids.0, ids.1))?;
     Ok(read.run(&*rows, &|| true)?)
 }
@@ -107,7 +109,8 @@ pub(super) async fn update_instead(
     if !matches!(&error, ApiError::Reject(reject) if *reject == only_archived()) {
         return Err(error);
     }
-    let opened = frontend.archive.open(namespace, (&read.workflow_id, &read.run_id), deadline);
+    let archive = frontend.archive.get();
+    let opened = archive.open(namespace, (&read.workflow_id, &read.run_id), deadline);
     let rows = in_time(deadline, opened).await?.ok_or_else(|| missing(&read.workflow_id, &read.run_id))?;
     Ok(blocking::in_place(|| everstep_reads::archived::update(&*rows, read))?)
 }
@@ -118,14 +121,14 @@ pub async fn list(
 ) -> Result<ListArchivedWorkflowExecutionsResponse, ApiError> {
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
     if namespace.archival.is_none() {
-        let subject = if frontend.archive.uri().is_some() { "Namespace" } else { "Cluster" };
+        let subject = if frontend.archive.get().uri().is_some() { "Namespace" } else { "Cluster" };
         return Err(Reject::invalid_argument(format!("{subject} is not configured for visibility archival.")).into());
     }
     frontend.quotas.admit_visibility(&namespace.id, Instant::now())?;
     let (request, deadline) = (&call.message, call.until(CALL_TIMEOUT));
     let after = open_token(frontend, &namespace, &request.next_page_token)?;
     let position = (page_size(frontend, &namespace, request.page_size), after.as_ref());
-    let page = frontend.archive.list(&namespace, &request.query, position, deadline).await?;
+    let page = frontend.archive.get().list(&namespace, &request.query, position, deadline).await?;
     let next_page_token = seal_token(frontend, &namespace, page.next.into())?;
     Ok(ListArchivedWorkflowExecutionsResponse { executions: page.executions, next_page_token })
 }

@@ -104,6 +104,7 @@ pub async fn reset_sticky_task_queue(
         namespace: Some(namespace_metadata(&namespace)),
         workflow_id: execution.workflow_id.clone(),
         run_id: execution.run_id,
+        evicts: false,
     };
     frontend.propose(&namespace.id, &execution.workflow_id, Kind::ResetSticky(op), call.until(CALL_TIMEOUT)).await?;
     Ok(ResetStickyTaskQueueResponse {})

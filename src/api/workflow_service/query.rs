@@ -23,13 +23,15 @@ use proto::temporal::api::workflowservice::v1::{
     QueryWorkflowRequest, QueryWorkflowResponse, RespondQueryTaskCompletedRequest, RespondQueryTaskCompletedResponse,
 };
 use statemachine::deployment::Version;
+use statemachine::op::ResetSticky;
+use statemachine::op::op::Kind;
 use statemachine::reject::code;
 use statemachine::{QueueKey, Reject, TaskType, state, tables};
 use tokio::time::{Instant, timeout_at};
 
 use crate::call::Call;
 use crate::errors::ApiError;
-use crate::frontend::{CALL_TIMEOUT, Frontend, Namespace, name_of};
+use crate::frontend::{CALL_TIMEOUT, Frontend, Namespace, name_of, namespace_metadata};
 use crate::quotas::LongPoll;
 use crate::validate;
 
@@ -60,7 +62,8 @@ pub async fn query(
             workflow_id: execution.workflow_id.clone(),
             run_id: run_id.clone(),
         };
-        let FoundRun { run, version } = frontend.read(&namespace.id, &execution.workflow_id, read, deadline).await?;
+        let FoundRun { run, version, may_be_stale } =
+            frontend.read(&namespace.id, &execution.workflow_id, read, deadline).await?;
         let run = Box::new(run.unwrap_or_default());
         if let Some(status) = rejected_status(&run, condition) {
             let query_rejected = Some(QueryRejected { status: status as i32 });
@@ -83,7 +86,13 @@ pub async fn query(
             continue;
         }
         require_ready(&run)?;
-        if is_idle(&run) {
+        if may_be_stale
+            && run.status() == Status::Running
+            && is_idle(&run)
+            && frontend.router.directory.read_only().is_none()
+        {
+            evict(frontend, &namespace, &run, deadline).await?;
+        } else if is_idle(&run) {
             return query_directly(frontend, &namespace, &run, version, query, deadline).await;
         }
         // Keep querying this run, even if a newer run of the workflow starts meanwhile.
@@ -100,6 +109,18 @@ pub async fn query(
             Buffered::Dispatch => return Err(ApiError::DeadlineExceeded),
         }
     }
+}
+
+/// Gives the run a workflow task, because its worker would answer from events that the cluster has lost.
+async fn evict(
+    frontend: &Frontend,
+    namespace: &Namespace,
+    run: &state::Run,
+    deadline: Instant,
+) -> Result<(), ApiError> {
+    let (workflow_id, run_id) = (run.workflow_id.clone(), run.run_id.clone());
+    let op = ResetSticky { namespace: Some(namespace_metadata(namespace)), workflow_id, run_id, evicts: true };
+    frontend.propose(&namespace.id, &run.workflow_id, Kind::ResetSticky(op), deadline).await.map(drop)
 }
 
 /// Returns the run's status if the query must be rejected, because of its reject condition or because the run is

@@ -58,7 +58,8 @@ impl Signer {
     }
 
     fn tokens(&self, settings: Auth) -> Tokens {
-        let tokens = Tokens::new(Auth { token_keys: vec!["unread.json".into()], ..settings }, &Login::default());
+        let settings = Auth { token_keys: vec!["unread.json".into()], may_lack_audience: true, ..settings };
+        let tokens = Tokens::new(settings, &Login::default());
         let key = |id: &str, algorithm, key| SigningKey { id: Some(id.into()), algorithm, key };
         let rsa = DecodingKey::from_rsa_components(RSA_MODULUS, "AQAB").expect("a key");
         tokens.keys.set(vec![

@@ -26,6 +26,8 @@ use crate::{Storage, format_time};
 const UNSEALED: &str = "unsealed";
 /// The object with which a new standby tries the storage.
 const PROBE: &str = "probe";
+/// The object that a running standby writes again every few seconds.
+const STANDBY: &str = "standby";
 /// The object with which a primary says that all its nodes have `backup.lease`.
 const LEASE: &str = "lease";
 /// With a node's id, the object with which a survivor seals the nodes that its recovery has given up. The claim alone must not,
@@ -74,8 +76,10 @@ pub struct Succeeded {
 
 /// What the storage says about a primary's standbys.
 pub(crate) struct Standbys {
-    /// One was created at some time, or the primary expects one.
+    /// One was created, and has not been removed.
     pub(crate) has_standby: bool,
+    /// One has run, and has not been given up.
+    pub(super) is_registered: bool,
     pub(super) has_lease: bool,
     /// Some of the primary's nodes go on as a cluster with a new UUID.
     pub(super) is_recovered: bool,
@@ -205,11 +209,31 @@ impl Claims<'_> {
 
     pub(crate) async fn standbys(&self) -> anyhow::Result<Standbys> {
         let listed = self.storage.raw().list(&self.folder()).await?;
-        let [has_standby, has_lease] = [PROBE, LEASE].map(|name| listed.iter().any(|object| object.name == name));
+        let [has_probe, has_lease, is_registered] =
+            [PROBE, LEASE, STANDBY].map(|name| listed.iter().any(|it| it.name == name));
         let is_recovered = listed.iter().any(|object| object.name.starts_with(SURVIVOR));
         let uuid = |(_, claim)| if let Claim::Successor(uuid) = claim { Some(uuid) } else { None };
         let successor = self.read_taken(listed).await?.into_iter().find_map(uuid);
-        Ok(Standbys { has_standby, has_lease, is_recovered, successor })
+        Ok(Standbys { has_standby: has_probe || is_registered, is_registered, has_lease, is_recovered, successor })
+    }
+
+    /// Tells the primary that a standby runs. The random text is as long as `unsealed`, so that no version takes it for a claim.
+    pub(super) async fn register(&self) -> anyhow::Result<()> {
+        let text = format!("{:08x}\n", rand::random::<u32>());
+        self.storage.raw().write(&format!("{}/{STANDBY}", self.folder()), text.into()).await
+    }
+
+    /// Returns what changes while a standby runs.
+    pub(super) async fn registration(&self) -> anyhow::Result<Option<Bytes>> {
+        self.storage.raw().read(&format!("{}/{STANDBY}", self.folder())).await
+    }
+
+    /// Withdraws the lease, and forgets that a standby has run. Returns who has taken the primary's place: a standby that has
+    /// relied on the lease made its claim before.
+    pub(super) async fn release(&self) -> anyhow::Result<Option<String>> {
+        self.announce_lease(false).await?;
+        self.storage.raw().delete(&format!("{}/{STANDBY}", self.folder())).await?;
+        self.successor().await
     }
 
     pub(super) async fn announce_lease(&self, has_lease: bool) -> anyhow::Result<()> {
@@ -340,6 +364,13 @@ async fn members_since(storage: &Storage, uuid: &str, index: u64) -> anyhow::Res
     )
 }
 
+/// Fails with [`Succeeded`] if another cluster has taken the place of one that is about to be recovered. Writes nothing.
+#[boxed]
+pub async fn refuse_rival(location: &str, own: &Survey) -> anyhow::Result<()> {
+    let claims = Claims { storage: &Storage::open_existing(location)?, primary: &own.uuid };
+    claims.rival(Some(&Claim::Recovered)).await?.map_or(Ok(()), |rival| Err(rival.into()))
+}
+
 /// Keeps the standbys of a cluster that is about to be recovered from being promoted, and its lost nodes from writing.
 /// Fails with [`Succeeded`] if a standby was promoted, or if one of the lost nodes was recovered too.
 #[boxed]
@@ -349,10 +380,8 @@ pub async fn claim_for_recovery(
     survivors: &[u64],
     seal_number: u32,
 ) -> anyhow::Result<()> {
+    refuse_rival(location, own).await?;
     let claims = Claims { storage: &Storage::open_existing(location)?, primary: &own.uuid };
-    if let Some(rival) = claims.rival(Some(&Claim::Recovered)).await? {
-        bail!(rival);
-    }
     claims.take_next(seal_number, &Claim::Recovered).await?;
     let mark = claims.survivor_path(own.node_id);
     let was_marked = claims.storage.raw().read(&mark).await?.is_some();

@@ -8,9 +8,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
-use everstep_base::periodic;
+use bytes::Bytes;
 use everstep_base::simulation::{self, Safeguard};
+use everstep_base::{clock, periodic};
 use everstep_cluster::{ReadOnly, SYSTEM_SHARD, Server};
+use parking_lot::Mutex;
 use statemachine::access::RECOVERED;
 use statemachine::op::SealShard;
 use tokio::time::{Instant, sleep, timeout};
@@ -25,15 +27,23 @@ const REPORT_AFTER: Duration = Duration::from_secs(10);
 const OUTAGE_MIN: Duration = Duration::from_secs(10);
 /// For this long after the beginning of a successful check, a cluster with `backup.lease` accepts writes.
 pub(super) const LEASE: Duration = Duration::from_secs(60);
+/// A standby that has not run for this long no longer binds its primary.
+const STANDBY_GONE_AFTER: Duration = Duration::from_hours(1);
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 const SEAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub struct Fence {
-    pub storage: Arc<Storage>,
-    pub server: Arc<Server>,
+    storage: Arc<Storage>,
+    server: Arc<Server>,
+    /// The standby's latest sign of life, and when this node has first seen it.
+    registration: Mutex<Option<(Bytes, Instant)>>,
 }
 
 impl Fence {
+    pub fn new(storage: Arc<Storage>, server: Arc<Server>) -> Self {
+        Self { storage, server, registration: Mutex::default() }
+    }
+
     /// Returns when this node may accept writes. A cluster that was down is the one whose standby is likely to be promoted,
     /// so its nodes wait for the storage's answer. They go on without it if the cluster is serving anyway, or if the
     /// storage fails and has never shown a standby.
@@ -66,17 +76,16 @@ impl Fence {
         self.server.set_unchecked(false);
     }
 
-    /// Returns when the storage no longer promises standbys a lease. A standby that has relied on it made its claim before, so the
-    /// check afterwards finds that.
-    pub async fn give_up_lease(&self) -> anyhow::Result<()> {
-        self.server.set_unchecked(true);
-        self.server.update_fencing(|own| own.has_standby = true).await;
-        tracing::info!("`backup.lease` is off: this node accepts writes once it has told the backup storage");
-        let primary = self.server.directory.uuid().context("the cluster has no UUID")?;
+    /// Ends this node's lease if `backup.lease` is off, once the storage no longer promises one. A standby that has relied on it
+    /// made its claim before, so the check afterwards finds that.
+    pub async fn give_up_unwanted_lease(&self) {
+        let Some(primary) = self.server.directory.uuid() else { return };
         let claims = Claims { storage: &self.storage, primary: &primary };
-        loop {
+        while self.server.neglects_lease(false).await.unwrap_or(true) {
             match claims.announce_lease(false).await {
-                Ok(()) if self.check().await => return Ok(self.server.forget_lease()?),
+                Ok(()) if self.check().await && self.server.forget_lease().is_ok() => {
+                    return tracing::warn!("this node now accepts writes without a lease");
+                }
                 Ok(()) => {}
                 Err(error) => self.report(format!("cannot give up the lease: {error:#}")).await,
             }
@@ -85,7 +94,7 @@ impl Fence {
     }
 
     /// Checks at this interval, and after every outage. Never returns.
-    pub async fn watch(self, interval: Duration) {
+    pub async fn watch(&self, interval: Duration) {
         loop {
             tokio::select! {
                 () = self.check_every(interval) => {}
@@ -121,12 +130,8 @@ impl Fence {
         }
     }
 
-    fn has_standby(&self) -> bool {
-        self.server.fencing().has_standby || self.server.fencing_of_others().iter().any(|(_, other)| other.has_standby)
-    }
-
     fn may_have_rival(&self) -> bool {
-        self.has_standby() || self.server.fencing().rival == RECOVERED
+        self.server.has_standby() || self.server.fencing().rival == RECOVERED
     }
 
     /// Returns true unless another node leads the system shard, and its checks work.
@@ -157,20 +162,21 @@ impl Fence {
         if self.server.fencing().error.is_empty() && !error.is_empty() {
             tracing::error!(error, "cannot check whether a standby was promoted");
         }
-        let has_standby = self.has_standby();
+        // This begins the node's lease. Another node's status has told it how long that lasts.
+        let has_standby = self.server.has_standby() && self.server.has_heard_of_standby();
         self.server.update_fencing(|own| (own.has_standby, own.error) = (has_standby, error)).await;
     }
 
     async fn seal_if_succeeded(&self) -> anyhow::Result<()> {
-        let (directory, lease_end) = (&self.server.directory, Instant::now() + LEASE);
+        let (directory, lease_end) = (&self.server.directory, clock::lease_time() + LEASE);
         if self.server.successor().is_some() || !matches!(directory.read_only(), None | Some(ReadOnly::Sealed)) {
             directory.extend_lease(lease_end);
             return Ok(());
         }
         let (access, primary) = (directory.access(), directory.uuid().context("the cluster has no UUID")?);
         let claims = Claims { storage: &self.storage, primary: &primary };
-        let had_standby = self.has_standby();
-        let Standbys { has_standby, has_lease, is_recovered, successor } = claims.standbys().await?;
+        let had_standby = self.server.has_standby();
+        let Standbys { has_standby, is_registered, has_lease, is_recovered, successor } = claims.standbys().await?;
         if let Some(successor) = successor {
             if !access.is_sealed() {
                 tracing::error!(successor, "a standby of this cluster was promoted, so this cluster seals itself");
@@ -193,16 +199,51 @@ impl Fence {
         ensure!(
             has_standby || !had_standby,
             "{}/{} is missing, although this cluster had a standby: is the storage mounted? If no standby was promoted, \
-             delete all standbys, then create that object with any content, and new standbys",
+             stop all standbys, and run `everstep standby remove`",
             self.storage,
             claims.probe()
         );
         directory.extend_lease(lease_end);
+        let has_standby = match directory.policy() {
+            Some(policy) => self.follow_registration(&claims, policy.has_standby, is_registered).await?,
+            None => has_standby,
+        };
         self.server.update_fencing(|own| own.has_standby |= has_standby).await;
         if let Some(wanted) = self.server.do_all_need_the_lease().filter(|wanted| *wanted != has_lease) {
             claims.announce_lease(wanted).await.context("cannot tell standbys of `backup.lease`")?;
         }
         Ok(())
+    }
+
+    /// Records in the policy whether a standby runs, and returns that.
+    async fn follow_registration(
+        &self,
+        claims: &Claims<'_>,
+        had_standby: bool,
+        is_registered: bool,
+    ) -> anyhow::Result<bool> {
+        if !self.server.directory.leads(SYSTEM_SHARD) {
+            return Ok(had_standby);
+        }
+        let registration = if is_registered { claims.registration().await? } else { None };
+        let has_standby = registration.is_some_and(|text| {
+            let mut known = self.registration.lock();
+            known.take_if(|(before, _)| *before != text);
+            known.get_or_insert_with(|| (text, Instant::now())).1.elapsed() < STANDBY_GONE_AFTER
+        });
+        if has_standby == had_standby {
+            return Ok(had_standby);
+        }
+        if has_standby {
+            // The probe outlasts the registration, and shows that the storage is mounted.
+            claims.check_writable().await?;
+        } else {
+            ensure!(claims.release().await?.is_none(), "a standby has just been promoted");
+            tracing::warn!("no standby runs any more, so this cluster no longer depends on its backup storage");
+        }
+        let recorded = self.server.set_has_standby(has_standby).await;
+        recorded.map_err(|status| anyhow!("cannot record whether there is a standby: {}", status.message()))?;
+        Ok(has_standby)
     }
 }
 

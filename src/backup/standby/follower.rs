@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
+use everstep_base::telemetry::throttle::Throttle;
 use everstep_base::{boxed, periodic};
 use everstep_cluster::{Consistency, FetchError, RouteError, SYSTEM_SHARD, Server, Target};
 use futures::future::{join_all, try_join_all};
@@ -27,13 +28,15 @@ use crate::{Keys, Storage, open_existing};
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval at which `progress.json` is read while it brings nothing new.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Interval at which the storage is checked for another cluster that has taken the primary's place.
-const RIVAL_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// Interval at which the storage is checked for another cluster that has taken the primary's place, and at which the
+/// standby tells the primary that it runs.
+pub(super) const RIVAL_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Short, because a promotion waits for the follower.
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(2);
 /// Opening the storage checks its folder and its keys, which may name the cause of a lasting error, but takes many requests.
 const REOPEN_AFTER_FAILURES: u32 = 2;
 const TIMEOUT: Duration = Duration::from_secs(30);
+const WARNING_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The error for entries that the primary has applied and the standby's replicas could not.
 #[derive(Debug, thiserror::Error)]
@@ -49,18 +52,25 @@ pub async fn follow(server: Arc<Server>, keys: Keys) {
 
 /// Runs on every node, so that each remembers a rival and a shard that is ahead for the day on which the storage is gone.
 async fn watch_for_rivals(server: &Server) {
-    let mut opened = None;
+    let (mut opened, warnings) = (None, Throttle::new(WARNING_INTERVAL));
     while let Some(row) = server.standby().filter(|row| row.stage() == Stage::Following) {
-        // The leader reports a storage that fails.
-        if !server.directory.leads(SYSTEM_SHARD) {
-            let primary = row.primary.unwrap_or_default();
-            opened = opened.or_else(|| Storage::open_existing(&primary.storage).ok());
-            if let Some(storage) = &opened {
+        let primary = row.primary.unwrap_or_default();
+        opened = opened.or_else(|| Storage::open_existing(&primary.storage).ok());
+        // The leader's other loop reports a storage that cannot be read.
+        match &opened {
+            Some(storage) if !server.directory.leads(SYSTEM_SHARD) => {
                 read_claims(server, storage, &primary).await.ok();
                 if let Ok(progress) = read_progress(storage, &primary).await {
                     note_lead(server, &progress).await;
                 }
             }
+            Some(storage) if read_progress(storage, &primary).await.is_ok() => {
+                let registered = Claims { storage, primary: &primary.uuid }.register().await;
+                if let Some(error) = registered.err().filter(|_| warnings.admit("register").is_some()) {
+                    tracing::warn!(error = format!("{error:#}"), "cannot tell the primary that this standby runs");
+                }
+            }
+            _ => {}
         }
         periodic::wait(RIVAL_CHECK_INTERVAL).await;
     }
@@ -70,7 +80,7 @@ async fn read_claims(server: &Server, storage: &Storage, primary: &Primary) -> a
     let (claims, own) = (Claims { storage, primary: &primary.uuid }, promotion::own_claim(server)?);
     let had_claimed = server.fencing().has_claimed;
     let (rival, standbys) = tokio::try_join!(claims.rival(Some(&own)), claims.standbys())?;
-    if rival.is_none() && (had_claimed || !server.fencing().rival.is_empty()) {
+    if !standbys.has_standby || (rival.is_none() && (had_claimed || !server.fencing().rival.is_empty())) {
         // A directory that is not mounted is empty, and shows no claim either.
         read_progress(storage, primary).await?;
     }
@@ -78,7 +88,7 @@ async fn read_claims(server: &Server, storage: &Storage, primary: &Primary) -> a
         known.rival = rival.map(|rival| rival.to_string()).unwrap_or_default();
         let has_just_claimed = known.has_claimed && !had_claimed;
         known.has_claimed = has_just_claimed || standbys.successor.map(Claim::Successor) == Some(own);
-        known.primary_has_lease = standbys.has_lease || (known.primary_has_lease && !standbys.has_standby);
+        known.primary_has_lease = standbys.has_lease;
     };
     server.update_fencing(learned).await;
     Ok(())

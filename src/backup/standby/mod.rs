@@ -15,7 +15,7 @@ mod log_reader;
 mod promotion;
 mod switch;
 
-pub use claims::{Succeeded, claim_for_recovery, later_members};
+pub use claims::{Succeeded, claim_for_recovery, later_members, refuse_rival};
 pub use fence::Fence;
 pub use follower::follow;
 pub use switch::Switch;

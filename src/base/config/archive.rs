@@ -8,7 +8,7 @@ use anyhow::{Error, ensure};
 use crate::storage_location::StorageLocation;
 
 setting::section! {
-    /// Where namespaces may [archive](archive.md) their closed workflows. Use the same settings on every node.
+    /// Where namespaces may [archive](archive.md) their closed workflows. Part of the cluster's [policy](policy.md).
     pub struct Archive: "archive." {
         /// The root of all archives: a folder that all nodes share, or `s3://BUCKET/PREFIX`. Absent: no namespace can archive.
         storage: Option<String> = None;

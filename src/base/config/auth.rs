@@ -21,8 +21,8 @@ setting::section! {
         token_keys: Vec<String> = Vec::new();
         /// Issuer that tokens must name (`iss`).
         token_issuer: Option<String> = None;
-        /// Audience that tokens must name (`aud`); `login.client_id` is accepted too. Absent: the API accepts tokens
-        /// that the provider issued for any application, and the node logs a warning.
+        /// Audience that tokens must name (`aud`); `login.client_id` is accepted too. With `token_keys`, one of the two is
+        /// required, unless `insecure` is set.
         token_audience: Option<String> = None;
         /// Name of the claim that holds a token's permissions, as a list such as `["orders:write"]` or as one string.
         /// Use dots for a nested claim.
@@ -36,6 +36,10 @@ setting::section! {
         certificates: BTreeMap<String, Vec<Permission>> = BTreeMap::new();
         /// HTTP proxy for requests to the identity provider, such as `http://proxy:3128`. Absent: no proxy.
         proxy: Option<String> = None;
+    }
+    computed {
+        /// The node is `insecure`, so without `token_audience` it accepts tokens that were issued for other applications.
+        may_lack_audience: bool = false;
     }
 }
 
@@ -66,12 +70,16 @@ impl Auth {
         Ok(())
     }
 
+    pub fn accepts_any_audience(&self) -> bool {
+        self.may_lack_audience && self.token_audience.is_none()
+    }
+
     /// Returns a warning for each setting that is valid but unsafe.
     pub fn warnings(&self) -> Vec<String> {
         let has_provider = self.token_keys.iter().any(|source| source.contains("://"));
         let unsafe_settings = [
             (
-                !self.token_keys.is_empty() && self.token_audience.is_none(),
+                !self.token_keys.is_empty() && self.accepts_any_audience(),
                 "auth.token_audience is not set: the API accepts tokens that were issued for other applications",
             ),
             (

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 setting::section! {
-    /// Continuous backup for point-in-time recovery ([backup](backup.md)). Use the same settings on every node.
+    /// Continuous backup for point-in-time recovery ([backup](backup.md)). Part of the cluster's [policy](policy.md).
     pub struct Backup: "backup." {
         /// Where backups are stored: a folder that all nodes share, or `s3://BUCKET/PREFIX`. Absent: no continuous
         /// backup.
@@ -26,12 +26,9 @@ setting::section! {
         /// this size, or when the disk is full, the backup gets a gap.
         log_bytes_max: u64 as "setting::amount" = 1 << 30;
         /// Backup retention: the cluster can be restored to any moment within this period.
-        keep: Duration as "setting::duration" = Duration::from_secs(7 * 24 * 3600);
-        /// Once the cluster has a standby, accept writes only for a minute after the storage has last said that none was promoted
+        keep: Duration as "setting::duration" = Duration::from_hours(7 * 24), min Duration::from_hours(1);
+        /// While the cluster has a standby, accept writes only for a minute after the storage has last said that none was promoted
         /// ([lease](standby.md#rule-out-two-writers)). A longer outage of the storage then stops the cluster.
         lease: bool = true;
-        /// Without `storage`: start although standbys still rely on the [lease](standby.md#give-up-the-lease). Stop all standbys
-        /// first, because their promotion would leave two writers.
-        break_lease: bool = false;
     }
 }

@@ -93,7 +93,8 @@ const INTRODUCTION: &str = "# Configuration
 
 `everstep server --config everstep.toml` reads one TOML file when it starts. Every key has a default. With an unknown key or an
 invalid value the server does not start, and its error names the key. `everstep config check FILE` checks a file without starting
-a node. The keys marked *live* can also be [changed without a restart](settings.md).
+a node. The keys marked *live* can also be [changed without a restart](settings.md), and four sections belong to the
+cluster's [policy](policy.md).
 
 * Durations: `\"250ms\"`, `\"10s\"`, `\"1h30m\"`.
 * Sizes: a number of bytes, or `\"256MiB\"` (`\"256MB\"` is 256,000,000).
@@ -118,6 +119,16 @@ api = \":7233\"
 peer = \":7234\"
 web = \"localhost:8233\"
 metrics = \"localhost:9233\"
+
+[tls]
+certificate = \"/etc/everstep/node-1.pem\"
+key = \"/etc/everstep/node-1.key\"
+ca = \"/etc/everstep/ca.pem\"
+
+[peer_tls]
+certificate = \"/etc/everstep/node-1.pem\"
+key = \"/etc/everstep/node-1.key\"
+ca = \"/etc/everstep/ca.pem\"
 
 [[bootstrap.namespaces]]
 name = \"default\"
@@ -165,6 +176,7 @@ mod tests {
             "auth.token_audience",
             "login.issuer",
             "login.client_secret_file",
+            "login.session_secret_file",
             "archive.storage",
             "audit.file",
             "backup.source_key_files",
@@ -205,7 +217,7 @@ mod tests {
     fn the_example_is_valid() {
         let example = INTRODUCTION.split("```").nth(1).and_then(|block| block.strip_prefix("toml"));
         let config = Config::parse(example.expect("there is one")).expect("it is read");
-        config.validate().expect("it is valid");
+        config.validate().and_then(|()| config.check_doors()).expect("it is valid and safe");
     }
 
     #[test]

@@ -7,14 +7,19 @@ use anyhow::{Context, anyhow};
 use super::Config;
 
 pub(super) fn read(path: &Path) -> anyhow::Result<Config> {
-    let bytes = fs_err::read(path).context("cannot read the configuration file")?;
-    let config = decode(&bytes).and_then(|text| {
-        let mut config = parse(&text)?;
-        config.data_dir = at_home(config.data_dir).context("data_dir")?;
-        config.validate()?;
-        Ok(config)
+    let mut config = read_unchecked(path)?;
+    config.insecure |= std::env::var_os("EVERSTEP_INSECURE").is_some_and(|value| value == "true");
+    let checked = at_home(config.data_dir.clone()).context("data_dir").and_then(|data_dir| {
+        config.data_dir = data_dir;
+        config.validate()
     });
-    config.map_err(|error| anyhow!("{}: {error:#}", path.display()))
+    checked.map(|()| config).map_err(|error| anyhow!("{}: {error:#}", path.display()))
+}
+
+/// Reads a file without checking that its values fit each other, for one that has only some sections.
+pub fn read_unchecked(path: &Path) -> anyhow::Result<Config> {
+    let bytes = fs_err::read(path).context("cannot read the configuration file")?;
+    decode(&bytes).and_then(|text| parse(&text)).map_err(|error| anyhow!("{}: {error:#}", path.display()))
 }
 
 /// Decodes UTF-8, or UTF-16 with a byte-order mark, as Windows writes it.
@@ -51,10 +56,13 @@ pub(super) fn parse(text: &str) -> anyhow::Result<Config> {
         }
         anyhow!("line {line}: {}", error.message().replace('\n', " "))
     })?;
-    serde_path_to_error::deserialize(table).map_err(|error| {
+    let config: Config = serde_path_to_error::deserialize(table).map_err(|error| {
         let key = error.path().to_string();
         anyhow!("{key}: {}", plain(error.inner().message()))
-    })
+    })?;
+    let written: toml::Table = text.parse()?;
+    let omitted = super::policy::SECTIONS.into_iter().filter(|name| !written.contains_key(*name));
+    Ok(Config { omitted: omitted.collect(), ..config })
 }
 
 /// Replaces Rust's type names in an error by plain words.

@@ -30,6 +30,8 @@ setting::section! {
         client_id: String = String::new();
         /// File that contains the OAuth client secret. Absent: the client has no secret.
         client_secret_file: Option<PathBuf> = None;
+        /// For a client without a secret: a file with a long random text, the same on all nodes, which signs the sessions.
+        session_secret_file: Option<PathBuf> = None;
         /// URL at which browsers reach the web UI. The provider must allow redirects to `URL/login/callback`.
         url: String = String::new();
         /// OAuth scopes to request. Add the scope that makes your provider include the user's groups in the token.
@@ -57,6 +59,12 @@ impl Login {
         ensure!(Auth::is_safe_url(issuer), "login.issuer: {issuer} must begin with https://");
         ensure!(!self.url.is_empty(), "login.url: required with login.issuer");
         ensure!(self.url.contains("://"), "login.url: {} must begin with https:// or http://", self.url);
+        // The cluster's own secret is in every backup, whose readers must not be able to sign a session.
+        ensure!(
+            self.client_secret_file.is_some() || self.session_secret_file.is_some(),
+            "login.client_secret_file: required with login.issuer. If the client has no secret, write the output of `openssl rand \
+             -hex 32` to a file on each node, and add `session_secret_file = \"FILE\"` to [login]"
+        );
         ensure!(self.scopes.iter().any(|scope| scope == "openid"), "login.scopes: must contain `openid`");
         for name in OWN_PARAMETERS {
             ensure!(!self.parameters.contains_key(name), "login.parameters: `{name}` cannot be changed");

@@ -22,6 +22,7 @@ pub mod callbacks;
 mod defaults;
 mod deployments;
 pub mod document;
+mod doors;
 pub mod dynamic;
 pub mod file;
 pub mod hosts;
@@ -30,6 +31,7 @@ pub mod live;
 pub mod location;
 mod login;
 mod nexus;
+pub mod policy;
 mod raft;
 pub mod sections;
 mod storage;
@@ -83,6 +85,9 @@ setting::section! {
         /// [Memory](disk-and-files.md#memory) that this node may use, at least 256MiB. 0: the limit of its cgroup (container or systemd
         /// unit), or else the memory of the machine.
         memory_bytes: usize as "setting::amount" = 0;
+        /// Let the API, the web UI and the peer port serve other machines without authentication, and accept tokens for any audience
+        /// ([security](security.md)). The environment variable `EVERSTEP_INSECURE=true` does the same.
+        insecure: bool = false;
         /// Allow `everstep chaos` to cut this node off from others, and to delay its links ([chaos](chaos.md)). Not for production.
         chaos: bool = false;
         /// With `chaos`: simulate this round trip to the nodes of other regions.
@@ -92,8 +97,8 @@ setting::section! {
         /// Peer addresses (`host:port`) of nodes in an existing cluster, which this node asks to join at its first
         /// start. Cannot be combined with `peers` ([membership](membership.md)).
         join: Vec<String> = Vec::new();
-        /// Founding members of a new cluster, including this node: `[[peers]]` with `id` and `address` (peer port). Use
-        /// the same list on every founding node. Empty: a single-node cluster.
+        /// The nodes with which `everstep init` founds a cluster, including this one: `[[peers]]` with `id` and `address` (peer
+        /// port). Use the same list on each of them. Empty: a single-node cluster.
         peers: Vec<Peer> = Vec::new();
         listen: Listen = Listen::default();
         tls: Tls = Tls::default();
@@ -118,6 +123,10 @@ setting::section! {
         log: Log = Log::default();
         traces: Traces = Traces::default();
         web: Web = Web::default();
+    }
+    computed {
+        /// The sections of the cluster's policy about which the file says nothing.
+        omitted: Vec<&'static str> = Vec::new();
     }
 }
 
@@ -168,17 +177,28 @@ impl Config {
         validate::check(self)
     }
 
-    /// Returns a warning if the peer port's settings are valid, but leave it unreachable or unprotected.
+    /// Returns a warning if other nodes cannot reach the peer port.
     pub fn peer_port_warning(&self) -> Option<String> {
         let (listen, advertised) = (self.listen.peer, self.advertised_peer_address());
         let is_elsewhere = advertised.parse::<SocketAddr>().is_ok_and(|address| !address.ip().is_loopback());
-        match listen.ip().is_loopback() {
-            true if is_elsewhere => Some(format!("listen.peer is {listen}, so other nodes cannot reach this one at {advertised}")),
-            false if self.auth.required && self.peer_tls.certificate.is_none() => {
-                Some("auth.required does not protect the peer port: without [peer_tls], whoever reaches it is an administrator".into())
-            }
-            _ => None,
+        (listen.ip().is_loopback() && is_elsewhere)
+            .then(|| format!("listen.peer is {listen}, so other nodes cannot reach this one at {advertised}"))
+    }
+
+    /// Returns true for a pod of the Helm chart, which has all nodes in `join`.
+    pub fn joins_itself(&self) -> bool {
+        self.join.contains(&self.advertised_peer_address())
+    }
+
+    /// Returns the configuration of the node that has taken this one's place under another id, after the loss of its disk.
+    pub fn with_node_id(self, node_id: u64) -> Self {
+        if node_id == self.node_id {
+            return self;
         }
+        let own = self.advertised_peer_address();
+        let others = self.peers.iter().map(|peer| peer.address.clone()).filter(|address| *address != own);
+        let join = self.join.iter().cloned().chain(others).collect();
+        Self { node_id, advertise: Some(own), join, peers: Vec::new(), ..self }
     }
 
     /// Address at which other nodes reach this one.
@@ -214,17 +234,16 @@ mod tests {
     }
 
     #[test]
-    fn an_unreachable_or_unprotected_peer_port_gets_a_warning() {
+    fn an_unreachable_peer_port_gets_a_warning() {
         let warning = |text: &str| Config::parse(text).expect("valid").peer_port_warning().unwrap_or_default();
-        let (advertise, listen, auth) =
-            ("advertise = '10.0.0.1:7234'\n", "listen.peer = ':7234'\n", "auth.required = true\n");
+        let advertise = "advertise = '10.0.0.1:7234'\n";
         assert!(warning(advertise).contains("cannot reach this one at 10.0.0.1:7234"));
-        assert!(warning(&[advertise, listen, auth].concat()).contains("[peer_tls]"));
-        assert_eq!([warning(auth), warning(&[advertise, listen].concat())], [""; 2]);
+        assert_eq!(warning(&[advertise, "listen.peer = ':7234'"].concat()), "");
     }
 
     #[test]
     fn an_empty_file_is_the_defaults() {
-        assert_eq!(Config::parse("").expect("parses"), Config::default());
+        let omitted = policy::SECTIONS.to_vec();
+        assert_eq!(Config::parse("").expect("parses"), Config { omitted, ..Config::default() });
     }
 }

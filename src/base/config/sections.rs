@@ -66,6 +66,9 @@ setting::section! {
         /// Send histories as raw, encoded event batches. Enable it only if all clients support this, as Temporal's Go
         /// SDK does.
         raw_history: bool = false;
+        /// Switch to a new [data format](upgrade.md#rollback) an hour after the last node's upgrade. With `false`, a rollback stays
+        /// possible until `everstep cluster upgrade`.
+        format_switch: bool = true;
     }
 }
 

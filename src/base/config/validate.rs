@@ -25,9 +25,7 @@ pub(super) fn check(config: &Config) -> anyhow::Result<()> {
     ensure!(has_memory, "memory_bytes: must be at least \"256MiB\", or 0 for the limit of the cgroup");
     config.tls.files()?;
     config.peer_tls.files()?;
-    config.auth.check(config.tls.ca.is_some())?;
-    config.login.check(!config.auth.token_keys.is_empty())?;
-    config.archive.check(config.backup.storage.as_deref())?;
+    config.check_policy()?;
     config.traces.check()?;
     config.web.check()?;
     config.raft.check().map_err(Error::msg)?;
@@ -44,7 +42,6 @@ pub(super) fn check(config: &Config) -> anyhow::Result<()> {
         config.peer_tls.check_bounds(),
         config.bootstrap.check_bounds(),
         config.log.check_bounds(),
-        config.backup.check_bounds(),
         config.placement.check_bounds(),
         config.traces.check_bounds(),
     ];
@@ -158,6 +155,7 @@ mod tests {
             ("join = [\"a:1\"]\n[[peers]]\nid = 1\naddress = \"b:1\"", "join: cannot be combined with peers"),
             ("[raft]\nelection_max = \"100ms\"", "raft.election_max: must be more than"),
             ("[raft]\nheartbeat = \"200ms\"", "raft.election_min: must be at least 1.4 times raft.heartbeat"),
+            ("[backup]\nkeep = \"6m\"", "backup.keep: must be 1h or more, not 6m"),
             ("[raft]\nround_trip = \"1s\"", "raft.round_trip: must be at most 500ms"),
             ("location = \"eu west\"", "location: \"eu west\" is not `region.zone`"),
             ("[log]\nlevel = \"loud\"", "log.level: "),

@@ -35,7 +35,7 @@ pub(super) struct Args {
 #[derive(Subcommand)]
 enum Command {
     /// Back up a running cluster. Backups to the same storage are incremental: only new, missing or damaged data is
-    /// copied.
+    /// copied. A continuous backup to that storage keeps this one until `prune` removes it.
     Create(Create),
     /// List the time ranges to which each cluster can be restored. Looks only at object names and sizes; `verify`
     /// checks the contents.
@@ -48,7 +48,7 @@ enum Command {
     /// Restore a cluster into one node's empty data directory. Start that node first; the other nodes copy their data
     /// from it.
     Restore(Restore),
-    /// Delete backup data that is only needed for restore points older than --keep. The latest restore point is always
+    /// Delete backup data that is only needed for restore points older than --keep, one-off backups included. The latest restore point is always
     /// kept.
     Prune(Prune),
     /// Delete a cluster's entire backup.
@@ -130,7 +130,7 @@ struct Verify {
     /// Also fail unless every moment from this long ago to the latest one can be restored, such as 30d, and the latest
     /// is at most an hour old, and within that period. This finds losses that leave no trace in the storage. The cluster at --address is asked for
     /// its time.
-    #[arg(long, value_name = "TIME", value_parser = period)]
+    #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     keep: Option<Duration>,
     /// With --keep: do not ask the cluster. You vouch that its time has never been ahead of this machine's clock; otherwise a
     /// backup that has stopped may pass.
@@ -191,7 +191,7 @@ struct Prune {
     #[command(flatten)]
     stored: Stored,
     /// How far back restores must remain possible, with a unit, such as 30d.
-    #[arg(long, value_name = "TIME", value_parser = period)]
+    #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     keep: Duration,
     /// Show what would be deleted, without deleting anything.
     #[arg(long)]
@@ -209,13 +209,6 @@ struct Delete {
     cluster: uuid::Uuid,
     #[command(flatten)]
     confirm: Confirm,
-}
-
-fn period(text: &str) -> Result<Duration, String> {
-    match text.trim_end().ends_with('M') {
-        true => Err("M may mean months or minutes: write days, such as 30d, or min".into()),
-        false => duration::parse(text),
-    }
 }
 
 fn rate(text: &str) -> Result<u64, String> {
@@ -246,7 +239,6 @@ pub(super) async fn run(Args { command, output }: Args) -> anyhow::Result<()> {
         }
         Command::Restore(restore) => {
             let config = Config::load(&restore.config)?;
-            mark_as_restoring(&config)?;
             let storage = Arc::new(restore.stored.location.open_source(&config, restore.spread).await?);
             with_progress(storage.clone(), restore.run(&storage, &config, output)).await
         }
@@ -328,7 +320,7 @@ impl Verify {
             true => Some(self.nodes.source()?.time().await.context(NO_TIME)?),
             false => None,
         };
-        let (mut text, mut results, mut failed) = (String::new(), Vec::new(), Vec::new());
+        let (mut text, mut results, mut failed, mut has_promises) = (String::new(), Vec::new(), Vec::new(), true);
         for cluster in clusters {
             let mut verified = backup::verify(storage, cluster, &scratch).await?;
             if let Some(keep) = self.keep {
@@ -341,10 +333,11 @@ impl Verify {
             if !verified.is_intact() || matches!(rehearsed, Some(Err(_))) {
                 failed.push(verified.cluster.uuid.clone());
             }
+            has_promises &= verified.has_promises;
             text += &report::verified_text(&verified, rehearsed.as_ref());
             results.push(report::verified_json(&verified, rehearsed.as_ref()));
         }
-        if self.keep.is_none() {
+        if self.keep.is_none() && !has_promises {
             text += "not checked: whether the backup should have more moments than these; --keep requires a period\n";
         }
         if self.trust_clocks {
@@ -354,12 +347,6 @@ impl Verify {
         ensure!(failed.is_empty(), "the backup is damaged, incomplete or out of date: {}", failed.join(", "));
         Ok(())
     }
-}
-
-/// Keeps the node from founding an empty cluster if the command ends before its download has begun.
-pub(super) fn mark_as_restoring(config: &Config) -> anyhow::Result<()> {
-    let marked = everstep_storage::RestoringDirectory::create(&config.data_dir);
-    marked.map(drop).with_context(|| format!("cannot restore into {}", config.data_dir.display()))
 }
 
 pub(super) const SPREAD: &str = " Then start all other `peers` with empty data directories.\n\
@@ -417,6 +404,9 @@ impl Restore {
                 "\nAn export may have paused the schedules of {name:?}. `everstep export undo --force` resumes them."
             );
         }
+        if !restored.revoked_keys.is_empty() {
+            text += &format!("\nThese API keys were revoked later, and stay revoked: {:?}", restored.revoked_keys);
+        }
         if *is_incomplete {
             eprintln!(
                 "warning: some of the later log cannot be read, so a namespace that was exported since may be open here too"
@@ -425,6 +415,7 @@ impl Restore {
         let json = json!({
             "cluster_id": name, "uuid": uuid, "moment": moment, "frozen": self.frozen, "damaged": damaged,
             "successor": successor, "exported_later": ([&sealed[..], deleted].concat()), "export_given_up": reopened,
+            "revoked_later": restored.revoked_keys,
         });
         output.print(&(text + "\n"), &json)
     }
@@ -436,14 +427,17 @@ impl Prune {
         let pruned = backup::prune(storage, cluster, self.keep, self.dry_run, &self.scratch.folder()?).await?;
         pruned.damaged.iter().for_each(|problem| eprintln!("warning: {problem}; see `everstep backup verify`"));
         let done = if self.dry_run { "would be removed" } else { "removed" };
+        let one_offs = Vec::from_iter(pruned.one_offs.iter().map(|period| format_time(period.until)));
+        let named = String::from_iter(one_offs.iter().map(|time| format!("  the one-off backup of {time} {done}\n")));
         let text = format!(
-            "{} objects {done} ({} MB)\n{}",
+            "{} objects {done} ({} MB)\n{named}{}",
             pruned.objects,
             pruned.bytes / 1_000_000,
             report::ranges_text(&pruned.left)
         );
         let restorable = report::ranges_json(&pruned.left);
-        let json = json!({ "objects": pruned.objects, "bytes": pruned.bytes, "dry_run": self.dry_run, "restorable": restorable });
+        let json = json!({ "objects": pruned.objects, "bytes": pruned.bytes, "dry_run": self.dry_run,
+            "one_off_backups": one_offs, "restorable": restorable });
         output.print(&text, &json)?;
         ensure!(!pruned.left.is_empty(), "nothing can be restored, so nothing is removed");
         Ok(())
@@ -475,9 +469,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ambiguous_periods_and_tiny_rates_are_refused() {
-        assert!(["30", "1M", "6 M "].into_iter().all(|text| period(text).is_err()));
-        assert_eq!(period("1min"), Ok(Duration::from_secs(60)));
+    fn tiny_rates_are_refused() {
         assert!(rate("0").is_err() && rate("24").is_err() && rate("1KiB").is_ok());
     }
 

@@ -12,7 +12,7 @@ use crate::nodes::Nodes;
 #[derive(clap::Args)]
 pub(super) struct Audit {
     /// Show only entries from this recent period, such as 2h.
-    #[arg(long, value_name = "TIME", default_value = "24h", value_parser = duration::parse_argument)]
+    #[arg(long, value_name = "TIME", default_value = "24h", value_parser = duration::parse)]
     since: Duration,
     /// Maximum number of entries to show. The newest are kept.
     #[arg(long, value_name = "N", default_value_t = 1000)]

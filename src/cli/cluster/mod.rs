@@ -12,6 +12,7 @@ mod audit;
 mod capacity;
 mod change;
 mod disarm;
+mod policy;
 mod recover;
 mod scrub;
 mod seal;
@@ -43,7 +44,7 @@ enum Command {
     /// Exit code 2: the cluster is not healthy. A node is down, stopping or lagging, or its disk is full or stalled; a
     /// shard lacks voters or a leader; a replica has stopped, differs or is stuck at a log entry; a link between two nodes
     /// is broken or too slow; the check for a promoted standby fails; writes may be missing, or another cluster may
-    /// accept writes too; the first node of a grown cluster lacks `join`; the cluster misses its survival goal; or some nodes are
+    /// accept writes too; a node cannot follow the cluster's policy; the cluster misses its survival goal; or some nodes are
     /// upgraded, but the command reaches only an old one.
     ///
     /// Quarantined workflows and the age of the backup are shown, but do not affect the exit code.
@@ -61,6 +62,8 @@ enum Command {
     ///
     /// The cluster then places its voters to reach the goal, and refuses to remove a node that the goal needs.
     Survive(survive::Survive),
+    /// Print the cluster's [auth], [login], [backup] and [archive], or change them on all nodes without a restart.
+    Policy(policy::Policy),
     /// Split data shards while the cluster runs, until there are so many.
     ///
     /// Each shard pauses briefly, which clients see as latency. Shards cannot be merged again.
@@ -76,7 +79,7 @@ enum Command {
     /// Switch the cluster to the newest data format that every node supports.
     ///
     /// After the switch, no node can be rolled back to an earlier version. Without this command, the cluster switches
-    /// automatically once all nodes have run the new version for an hour.
+    /// automatically once all nodes have run the new version for an hour, unless `features.format_switch` holds it.
     Upgrade(change::Upgrade),
     /// Print the newest audit log entries of all nodes as JSON lines. Needs `audit.file` in the nodes' configuration.
     Audit(audit::Audit),
@@ -87,7 +90,7 @@ enum Command {
     Recover(recover::Recover),
     /// Make open workflows and schedules request again the results that they are waiting for from other shards.
     ///
-    /// Run this command after a shard has lost acknowledged log entries. `recover` runs it automatically.
+    /// Run this command after a shard has lost acknowledged log entries. `recover` and restores run it by themselves.
     Resync(change::Resync),
     /// End the alarms about log entries that may have been acknowledged, and that the cluster lacks.
     ///
@@ -124,6 +127,7 @@ pub(super) async fn run(Args { command, output }: Args) -> anyhow::Result<ExitCo
         Command::Scrub(scrub) => return scrub.run(output).await.map(exit_code),
         Command::TimeZones(zones) => return zones.run(output).await.map(exit_code),
         Command::Audit(audit) => return audit.run().await.map(|()| ExitCode::SUCCESS),
+        Command::Policy(policy) => return policy.run(output).await.map(|()| ExitCode::SUCCESS),
         Command::Join(join) => join.run(output).await,
         Command::Remove(remove) => remove.run(output).await,
         Command::Replace(replace) => replace.run(output).await,

@@ -1,12 +1,11 @@
 //! `everstep cluster recover`: makes a cluster of the nodes that have survived the loss of a quorum.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
-use everstep_backup::{self as backup, Succeeded};
-use everstep_base::config::Config;
-use everstep_base::tls::{Connector, Section};
-use everstep_cluster::lifecycle::Neighbours;
+use everstep_backup::{self as backup, Keys, LaterLog, Storage, Succeeded};
+use everstep_base::config::{Backup, Config};
 use everstep_cluster::{BootstrapError, Recovery, RecoveryPlan};
 use prost::Message;
 use proto::everstep::admin::v1::Survey;
@@ -14,8 +13,9 @@ use proto::everstep::admin::v1::Survey;
 use crate::confirm::Confirm;
 use crate::server::MemberFile;
 
-const SEALS: &str =
-    "From version 0.4.0 on, they are SEALED if they reach the backup storage: for a drill, remove [backup] first.\n";
+const SEALS: &str = "They are SEALED if they reach the backup storage.\n";
+const DRILL: &str =
+    "This is a drill: the recovered cluster has no backup and no archive, and the original is not told of it.\n";
 const MAY_WRITE: &str = "Keep the lost nodes off: if they run again and cannot reach this one, both sides can accept writes.\n\
      Nodes that joined while this one was away are lost too, even if they are not named here.\n";
 
@@ -34,7 +34,7 @@ pub(super) struct Recover {
     /// from nodes that are only cut off, so it asks about them, and --yes does not answer that.
     #[arg(long, value_name = "IDS", value_delimiter = ',', conflicts_with = "survey")]
     fenced: Vec<u64>,
-    /// Recover although the backup storage cannot record that, nor say whether a standby was promoted. Delete all standbys
+    /// Recover although the backup storage cannot be read, has later writes, or still gets them, as in a drill. Delete all standbys
     /// first: neither they nor the lost nodes learn of the recovery. A standby itself is recovered only with this flag.
     #[arg(long)]
     ignore_storage: bool,
@@ -46,9 +46,30 @@ pub(super) struct Recover {
 
 impl Recover {
     pub(super) async fn run(self) -> anyhow::Result<String> {
-        let config = Config::load(&self.config)?;
-        let node = config.node_id;
-        let recovery = self.open(&config)?;
+        let file = Config::load(&self.config)?;
+        let node = everstep_node::stored_id(&file)?;
+        let file = file.with_node_id(node);
+        let (mut recovery, mut settings) = self.open_with_backup(&file)?;
+        let (uuid, mut storage) = (recovery.survey().uuid.clone(), None);
+        if let Some(location) = settings.storage.as_deref() {
+            match self.goes_on(location, &uuid, settings.log_every).await? {
+                true => {
+                    recovery.mark_as_drill();
+                    settings.storage = None;
+                }
+                false => {
+                    storage =
+                        Some(Keys::read(&settings.key_files).and_then(|keys| backup::open_existing(location, keys)))
+                }
+            }
+        }
+        let mut later_log = None;
+        if let Some(storage) = &storage {
+            drop(recovery);
+            later_log = self.catch_up(&file, storage, &uuid).await?;
+            recovery = self.open(&file)?;
+        }
+        self.warn_of_damage(&recovery);
         if let Some(path) = &self.survey {
             fs_err::write(path, encode(recovery.survey()))?;
             return Ok(format!(
@@ -56,6 +77,69 @@ impl Recover {
                  --with` on every surviving node"
             ));
         }
+        self.recover(recovery, &Config { backup: settings, ..file }, later_log.as_ref()).await
+    }
+
+    /// Opens the data directory, and returns the `[backup]` that is in force. Removing that from the file announces a drill.
+    fn open_with_backup(&self, file: &Config) -> anyhow::Result<(Recovery, Backup)> {
+        let mut recovery = self.open(file)?;
+        let Some(policy) = recovery.policy()? else { return Ok((recovery, file.backup.clone())) };
+        let declared = policy.files.get(&file.node_id).and_then(|its| its.sections.get("backup"));
+        if file.backup.storage.is_none() && declared.is_some_and(|text| !text.is_empty()) {
+            recovery.mark_as_drill();
+            return Ok((recovery, file.backup.clone()));
+        }
+        Ok((recovery, file.with_policy(&policy.sections)?.backup))
+    }
+
+    /// Returns true for a drill beside a cluster that still writes its backup. A storage that fails is reported later.
+    async fn goes_on(&self, location: &str, uuid: &str, log_every: Duration) -> anyhow::Result<bool> {
+        let Ok(storage) = Storage::open_existing(location) else { return Ok(false) };
+        let on_wait =
+            |wait: Duration| eprintln!("Watching the backup for {} s, to see that it has stopped.", wait.as_secs());
+        let goes_on = backup::goes_on(&storage, uuid, log_every, on_wait).await.unwrap_or(false);
+        ensure!(
+            !goes_on || self.ignore_storage,
+            "the cluster is not lost, but running: it still writes its backup to {storage}. For a drill, add --ignore-storage, \
+             on a machine that cannot reach its nodes"
+        );
+        Ok(goes_on)
+    }
+
+    /// Adds the backup's later writes to the node's replicas.
+    async fn catch_up<'s>(
+        &self,
+        config: &Config,
+        storage: &'s anyhow::Result<Storage>,
+        uuid: &str,
+    ) -> anyhow::Result<Option<LaterLog<'s>>> {
+        let caught_up = async {
+            let later = LaterLog::read(storage.as_ref().map_err(|error| anyhow!("{error:#}"))?, uuid).await?;
+            anyhow::Ok((later.add_to(&config.data_dir, config.node_id).await?, later))
+        };
+        match caught_up.await {
+            Ok((0, later)) => Ok(Some(later)),
+            Ok((added, later)) => {
+                eprintln!(
+                    "Node {} has got {added} later log entries from the backup, and keeps them in any case.",
+                    config.node_id
+                );
+                Ok(Some(later))
+            }
+            Err(error) if self.confirm.yes && !self.ignore_storage && self.survey.is_none() => {
+                bail!(
+                    "cannot read the backup, which may have later writes: {error:#}. Try again, or add --ignore-storage"
+                )
+            }
+            Err(error) => {
+                eprintln!("warning: cannot read the backup, which may have later writes: {error:#}");
+                Ok(None)
+            }
+        }
+    }
+
+    async fn recover(&self, recovery: Recovery, config: &Config, log: Option<&LaterLog<'_>>) -> anyhow::Result<String> {
+        let node = config.node_id;
         let surveys = self
             .with
             .iter()
@@ -68,7 +152,7 @@ impl Recover {
             "node {node} is the only node of its cluster and needs no recovery: start it"
         );
         ensure!(!plan.lost.is_empty(), "all nodes have survived, and need no recovery: start them");
-        self.check_standbys(&config, &recovery, &plan)?;
+        self.check_standbys(config, &recovery, &plan)?;
         let later = match &config.backup.storage {
             Some(storage) => backup::later_members(storage, recovery.survey(), &plan).await,
             None => Ok(Default::default()),
@@ -78,19 +162,28 @@ impl Recover {
         if !joined.is_empty() {
             eprintln!("warning: the backup shows that the cluster has gone on, with the new nodes {}", list(&joined));
         }
-        let connector = Connector::new(Section::for_peers(&config.peer_tls)?.and_then(|section| section.caller));
-        let silent = recovery.require_lost(&plan, &Neighbours::new(&config, connector)).await?;
+        log.filter(|_| !self.ignore_storage).map_or(Ok(()), |log| log.require_no_later_writes(&plan))?;
+        let silent = match recovery.require_lost(&plan, &everstep_node::neighbours(config)?).await {
+            Err(BootstrapError::Refused(_)) if recovery.survey().is_drill => bail!(
+                "this copy reaches the original's nodes, and would join them if it were started: for a drill, use a machine that does not"
+            ),
+            silent => silent?,
+        };
         self.require_fenced(&plan.survivors, &silent)?;
         let loss = match is_alone {
             true => warning(node, &plan.lost),
             false => warning_for_several(&plan),
         };
-        self.confirm.ask(
-            &(loss + &kept_replicas(&plan) + MAY_WRITE + if config.backup.storage.is_some() { SEALS } else { "" }),
-        )?;
+        let others = match config.backup.storage {
+            _ if recovery.survey().is_drill => DRILL,
+            Some(_) if !self.ignore_storage => SEALS,
+            _ => "",
+        };
+        self.confirm.ask(&(loss + &kept_replicas(&plan) + MAY_WRITE + others))?;
         if let Some(storage) = &config.backup.storage {
             // A storage that could not name the members must not seal them.
             let claimed = match later {
+                Ok(_) if self.ignore_storage => backup::refuse_rival(storage, recovery.survey()).await,
                 Ok(_) => {
                     backup::claim_for_recovery(storage, recovery.survey(), &plan.survivors, plan.seal_number).await
                 }
@@ -158,7 +251,6 @@ impl Recover {
         recovery
             .require_newest_image(&self.member_file.or_beside(&self.config))
             .with_context(|| format!("cannot recover node {node}"))?;
-        self.warn_of_damage(&recovery);
         Ok(recovery)
     }
 
@@ -212,10 +304,8 @@ fn warning_for_several(plan: &RecoveryPlan) -> String {
     )
 }
 
-/// Lists the replicas that are kept, with times that an operator can compare with the backup's.
 fn kept_replicas(plan: &RecoveryPlan) -> String {
-    let mut text =
-        String::from("These replicas are kept. If you have a backup, compare their times with `backup list`:\n");
+    let mut text = String::from("These replicas are kept:\n");
     for (shard, kept) in &plan.kept {
         text += &format!(
             "  shard {shard}: node {}, up to entry {} ({} or later)\n",

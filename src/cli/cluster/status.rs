@@ -53,6 +53,7 @@ fn node_json(node: &NodeStatus) -> Value {
         "disk_stalled": NodeState::of(node) == NodeState::DiskStalled,
         "broken_links": node.broken_links.iter().map(|to| json!({"node": to.node_id, "via": to.via})).collect::<Vec<_>>(),
         "archive_error": Some(&node.archive_error).filter(|error| !error.is_empty()),
+        "overridden_sections": node.policy.iter().flat_map(|policy| &policy.overridden).collect::<Vec<_>>(),
         "disk_free_bytes": node.disk_free_bytes,
         "log_sync_micros": node.log_sync_micros,
         "round_trips": node.round_trips.iter().map(|to| json!({"node": to.node_id, "micros": to.micros})).collect::<Vec<_>>(),
@@ -147,10 +148,21 @@ pub(super) fn to_table(status: &ClusterStatusResponse) -> String {
         table(&nodes),
         table(&shards),
         failover::role(status).map(|role| role + "\n").unwrap_or_default() + &survival::summary(status),
-        backup(status) + &archive(status) + &lease(status) + &capacity(status),
+        backup(status) + &archive(status) + &lease(status) + &capacity(status) + &overridden(status),
         quarantined(status),
         problem_list(&problems(status))
     )
+}
+
+fn overridden(status: &ClusterStatusResponse) -> String {
+    let line = |node: &NodeStatus| {
+        let sections = &node.policy.as_ref().filter(|policy| !policy.overridden.is_empty())?.overridden;
+        let (id, sections) = (node.node_id, sections.join("], ["));
+        Some(format!(
+            "\nThe file of node {id} differs in [{sections}] from `everstep cluster policy`. An edit takes effect once the other files agree."
+        ))
+    };
+    status.nodes.iter().filter_map(line).collect()
 }
 
 /// Returns the continuous backup's status, preferably from the system shard's leader, which runs the backup. `None` if

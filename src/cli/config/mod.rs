@@ -9,7 +9,6 @@ use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
 use clap::Subcommand;
-use everstep_backup::Storages;
 use everstep_base::config::{Config, document};
 use everstep_base::output::Output;
 use everstep_base::tls::Section;
@@ -74,6 +73,7 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<ExitCode> {
 
 /// Checks the files and directories that a configuration refers to. Returns the warnings that the node would log.
 fn check(config: &Config) -> anyhow::Result<Vec<String>> {
+    config.check_doors()?;
     let now = everstep_base::clock::now() / SECOND;
     let mut warnings = config.auth.warnings();
     warnings.extend(config.peer_port_warning());
@@ -83,21 +83,27 @@ fn check(config: &Config) -> anyhow::Result<Vec<String>> {
     }
     everstep_auth::check_files(&config.auth, &config.login)?;
     everstep_base::telemetry::traces::check(&config.traces)?;
-    Storages::check(&config.backup)?;
-    config.archive.storage.as_deref().map(Storage::check).transpose().context("archive.storage")?;
-    Keys::read(&config.archive.key_files).context("archive.key_files")?;
+    check_storages(config)?;
     let data_dir = std::path::absolute(&config.data_dir)?;
     let existing = data_dir.ancestors().find(|folder| folder.exists()).unwrap_or(&data_dir);
     require_folder(existing).context("data_dir")?;
-    // A pod of the Helm chart, recognizable by its own address in `join`, takes its id from the data directory.
     if let Some((owner, _)) = identity::owner(&data_dir).context("data_dir")? {
-        let fits = owner == config.node_id || config.join.contains(&config.advertised_peer_address());
+        let fits = owner == everstep_node::stored_id(config)? || config.joins_itself();
         ensure!(fits, "data_dir: it belongs to node {owner}, not to node {}", config.node_id);
     }
     if let Some(file) = &config.audit.file {
         check_audit_file(&std::path::absolute(file)?, &data_dir).context("audit.file")?;
     }
     Ok(warnings)
+}
+
+/// Validates the storages and their keys without creating anything.
+fn check_storages(config: &Config) -> anyhow::Result<()> {
+    config.backup.storage.as_deref().map(Storage::check).transpose().context("backup.storage")?;
+    Keys::read(&config.backup.key_files).context("backup.key_files")?;
+    everstep_backup::source_keys(&config.backup)?;
+    config.archive.storage.as_deref().map(Storage::check).transpose().context("archive.storage")?;
+    Keys::read(&config.archive.key_files).context("archive.key_files").map(drop)
 }
 
 /// Checks that the audit log is writable, without creating it: the file would belong to the user who runs the check,

@@ -190,7 +190,6 @@ pub(super) async fn run(args: Args) -> anyhow::Result<()> {
     config.chaos_hide_replicas = args.hide_replicas;
     config.data_shards = args.shards.unwrap_or(config.data_shards);
     config.raft.round_trip = config.chaos_round_trip;
-    config.backup.break_lease = args.backup.is_none();
     if let Some(storage) = args.backup {
         (config.backup.storage, config.backup.log_every) = (Some(storage), Duration::from_secs(1));
     }
@@ -207,6 +206,8 @@ pub(super) async fn run(args: Args) -> anyhow::Result<()> {
 
 pub(super) async fn run_plan(mut plan: Plan) -> anyhow::Result<()> {
     plan.config.web.check()?;
+    // Only --ip opens a development server to other machines.
+    plan.config.insecure = true;
     plan.config.storage.disk_reserve_bytes = DISK_RESERVE_BYTES;
     telemetry::init(&plan.config.log)?;
     plan.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));

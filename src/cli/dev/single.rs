@@ -13,7 +13,7 @@ pub(super) async fn run(layout: Layout, stop: CancellationToken) -> anyhow::Resu
     let started = Instant::now();
     let config = layout.configs.first().context("a plan has a node")?.clone();
     let address = config.listen.api;
-    let mut node = tokio::spawn(node::run(config, None, stop));
+    let mut node = tokio::spawn(node::run(config, node::Options { init: true, ..Default::default() }, stop));
     tokio::select! {
         ended = &mut node => return ended?,
         () = ready::serving(&layout, address) => ready::announce(&layout, &layout.state, started),

@@ -151,7 +151,11 @@ impl NodeSupervisor {
     fn spawn(&self, was_ready: bool) -> anyhow::Result<Child> {
         let binary = std::env::current_exe().context("cannot find the path of this binary")?;
         let mut command = Command::new(binary);
-        command.arg("server").arg("--config").arg(self.fleet.layout().config_file(self.id)).arg("--stop-on-stdin-eof");
+        command
+            .arg("server")
+            .arg("--config")
+            .arg(self.fleet.layout().config_file(self.id))
+            .args(["--init", "--stop-on-stdin-eof"]);
         // A node that restarts in a running cluster must not bring back a namespace that was deleted.
         command.args(was_ready.then_some("--skip-bootstrap"));
         // A separate process group keeps Ctrl-C from reaching the node, so the supervisor can stop it gracefully.

@@ -17,9 +17,10 @@ pub(crate) fn is_compared(status: &BackupStatus) -> bool {
 }
 
 impl Server {
-    /// Makes this node retain log entries for backups. Must be called before the node's shards start.
+    /// Makes this node retain log entries for a backup. Must be called before the node's shards start, and when the storage changes.
     pub fn hold_logs(&self, options: LogHoldOptions) {
         self.groups.hold_logs(options);
+        self.groups.groups().iter().for_each(|group| group.log_hold().forget_copies());
         *self.backup.lock() = options.is_continuous.then(BackupStatus::default);
     }
 

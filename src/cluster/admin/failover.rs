@@ -17,6 +17,7 @@ use statemachine::access::RECOVERED;
 use statemachine::op::SealShard;
 use statemachine::op::op::Kind;
 use statemachine::outbox::CLOCKS_DIFFER_MAX;
+use statemachine::settings::policy_op;
 use statemachine::standby::{Stage, Standby};
 use statemachine::tables::{self, ShardRow};
 use statemachine::time::MINUTE;
@@ -24,7 +25,7 @@ use statemachine::{Fault, Kv, Rule};
 use tokio::time::Instant;
 use tonic::Status;
 
-use crate::{Consistency, FetchError, SYSTEM_SHARD, Server, Target};
+use crate::{Consistency, Directory, FetchError, SYSTEM_SHARD, Server, Target};
 
 /// How long a standby may take to apply what the storage has, before that is an error.
 const CATCH_UP_MAX: Duration = Duration::from_secs(15);
@@ -36,6 +37,8 @@ pub(crate) const UNFINISHED_PROMOTION: &str = "the promotion of this standby is 
 #[derive(Default)]
 pub(crate) struct FailoverState {
     fencing: FencingStatus,
+    /// The notes of `fencing` whose latest write has failed.
+    unwritten: Vec<Note>,
     /// Whether the data directory has [`Note::Lease`].
     has_promised_lease: bool,
     /// Why this node cannot follow the primary of its standby cluster. Empty if it can, or if that is not its job.
@@ -80,6 +83,12 @@ impl FailoverState {
     }
 }
 
+/// Returns whether the settings in force ask for a lease while the cluster has a standby.
+pub(crate) fn wants_lease(directory: &Directory) -> bool {
+    let backup = &directory.live.cluster().backup;
+    backup.lease && backup.storage.is_some()
+}
+
 /// Returns false during a recovery, which leaves the standbys behind unless it is canceled.
 pub(crate) fn remembers_standby(directory: &Path) -> Result<bool, StoreError> {
     let has_standby =
@@ -97,6 +106,10 @@ pub trait Failover: Send + Sync + 'static {
 
     /// Marks the backup storage in which the claims on this seal will be.
     async fn mark_storage(&self, number: u32);
+
+    /// Tells the storage that this cluster has no standby and no lease any more. Fails with `FailedPrecondition` if a standby
+    /// still runs or was promoted, and with `Unavailable` if the storage cannot be told.
+    async fn release_standbys(&self) -> Result<(), Status>;
 
     /// Makes sure that no standby has been promoted under this seal, and that none will be without force. With `force`,
     /// disowns the standbys that were promoted.
@@ -213,7 +226,7 @@ impl Server {
         FencingStatus {
             is_serving,
             lease_left,
-            wants_lease: self.metadata.wants_lease,
+            wants_lease: wants_lease(&self.directory),
             ..self.failover.lock().fencing.clone()
         }
     }
@@ -230,7 +243,7 @@ impl Server {
         let all_have_it = directory.format().has(Rule::LeaseIsAnnounced)
             && directory.lease_left().is_some()
             && others.iter().all(|(_, other)| other.lease_left.is_some());
-        match self.metadata.wants_lease && others.iter().all(|(_, other)| other.wants_lease) {
+        match wants_lease(directory) && others.iter().all(|(_, other)| other.wants_lease) {
             true => (all_have_it && others.len() + 1 == directory.peers.nodes().len()).then_some(true),
             false => Some(false),
         }
@@ -250,9 +263,11 @@ impl Server {
                 (Note::MinutesLacking, known.minutes_lacking.to_string()),
             ]
         };
-        let before = notes(&before);
-        for (note, text) in Vec::from_iter(notes(&after).into_iter().filter(|note| !before.contains(note))) {
+        let (before, unwritten) = (notes(&before), std::mem::take(&mut self.failover.lock().unwritten));
+        let is_due = |note: &(Note, String)| !before.contains(note) || unwritten.contains(&note.0);
+        for (note, text) in Vec::from_iter(notes(&after).into_iter().filter(is_due)) {
             if let Err(error) = self.write_note(note, text).await {
+                self.failover.lock().unwritten.push(note);
                 tracing::warn!(%error, ?note, "cannot store what the backup storage has said");
             }
         }
@@ -275,7 +290,7 @@ impl Server {
     /// Returns whether standbys may rely on a lease that this node's configuration does not keep. A new node has to learn
     /// that from the others.
     pub async fn neglects_lease(self: &Arc<Self>, is_new: bool) -> Result<bool, StoreError> {
-        if self.metadata.wants_lease {
+        if wants_lease(&self.directory) || self.directory.policy().is_some_and(|policy| !policy.has_standby) {
             return Ok(false);
         }
         let mut others = Vec::from_iter(self.fencing_of_others().into_iter().map(|(_, other)| other));
@@ -288,15 +303,36 @@ impl Server {
         Ok(self.failover.lock().has_promised_lease)
     }
 
-    pub(crate) fn may_have_running_standby(&self) -> bool {
-        let own = self.fencing();
-        (own.has_standby || own.lease_left.is_some()) && !self.metadata.breaks_lease
+    /// Returns whether a standby follows this cluster's backup. Before the cluster has a policy, a standby counts for ever.
+    pub fn has_standby(&self) -> bool {
+        self.directory.policy().map_or_else(|| self.has_heard_of_standby(), |policy| policy.has_standby)
+    }
+
+    pub fn has_heard_of_standby(&self) -> bool {
+        self.fencing().has_standby || self.fencing_of_others().iter().any(|(_, other)| other.has_standby)
+    }
+
+    /// Ends this node's lease, because the policy has no standby.
+    pub async fn forget_standby(&self) {
+        self.update_fencing(|own| own.has_standby = false).await;
+        if let Err(error) = self.forget_lease() {
+            tracing::warn!(%error, "cannot record the end of the lease");
+        }
+    }
+
+    /// Records in the policy whether a standby follows this cluster's backup.
+    #[boxed]
+    pub async fn set_has_standby(&self, has_standby: bool) -> Result<(), Status> {
+        super::policy::commit(self, policy_op::Kind::HasStandby(has_standby)).await
     }
 
     /// Records that no standby relies on this node's lease any more.
     pub fn forget_lease(&self) -> Result<(), StoreError> {
-        everstep_base::blocking::in_place(|| Note::Lease.remove(self.data_dir()))?;
-        self.failover.lock().has_promised_lease = false;
+        if self.failover.lock().has_promised_lease {
+            everstep_base::blocking::in_place(|| Note::Lease.remove(self.data_dir()))?;
+            self.failover.lock().has_promised_lease = false;
+        }
+        self.directory.require_lease(false);
         Ok(())
     }
 }

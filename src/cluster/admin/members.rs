@@ -70,7 +70,6 @@ impl AdminService {
         let committed = blocking::in_place(|| membership::committed(&self.server, &request.committed_of));
         let state =
             if is_lost { membership::state_name(state::MemberState::Removed) } else { membership::name(member) };
-        let lacks_leader = self.server.directory.leader_of(crate::SYSTEM_SHARD).is_none();
         Ok(admin::GreetResponse {
             peer_addresses: self.server.directory.peers.nodes().into_iter().map(|member| member.peer_address).collect(),
             hashes: hashes.into_iter().map(|(shard, entries)| (shard, admin::AppliedHashes { entries })).collect(),
@@ -79,6 +78,7 @@ impl AdminService {
             accepts_writes: self.server.accepts_writes(),
             splits,
             opening: opening && cluster.is_none(),
+            policy: self.server.directory.policy().unwrap_or_default().sections,
             cluster_id: cluster.map(|cluster| cluster.cluster_id.clone()).unwrap_or_default(),
             known: rows.nodes.contains(&node),
             state: state.into(),
@@ -91,7 +91,7 @@ impl AdminService {
             founders: self.server.founders.lock().0.clone(),
             uptime: Some(self.server.uptimes.own()),
             is_alone: self.server.directory.peers.nodes().len() <= 1,
-            lacks_leader,
+            lacks_leader: self.server.directory.leader_of(crate::SYSTEM_SHARD).is_none(),
         })
     }
 

@@ -32,7 +32,10 @@ impl AdminService {
 
     pub(super) async fn revoke_key(&self, request: admin::RevokeKeyRequest) -> Result<admin::ChangeResponse, Status> {
         let revoke = key::op::Kind::Revoke(key::Revoke { id: request.id });
-        self.change_keys(revoke).await
+        let done = self.change_keys(revoke).await?;
+        // A restore learns of the revocation from the backup.
+        self.server.want_backup_after(self.server.directory.time(crate::SYSTEM_SHARD));
+        Ok(done)
     }
 
     pub(super) async fn list_keys(&self, _request: admin::ListKeysRequest) -> Result<admin::ListKeysResponse, Status> {

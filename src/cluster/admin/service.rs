@@ -19,6 +19,7 @@ use statemachine::time_zones::database;
 use tokio::time::Instant;
 use tonic::{Code, Request, Response, Status};
 
+use super::policy::TryPolicy;
 use super::{digests, time_zones};
 use crate::membership::Rows;
 use crate::{Consistency, Failover, SYSTEM_SHARD, Server, Target};
@@ -30,11 +31,17 @@ pub struct AdminService {
     /// The audit log for changes. `None` if auditing is off.
     pub(super) audit: Option<Arc<AuditLog>>,
     failover: Arc<dyn Failover>,
+    pub(super) try_policy: TryPolicy,
 }
 
 impl AdminService {
-    pub fn new(server: Arc<Server>, audit: Option<Arc<AuditLog>>, failover: Arc<dyn Failover>) -> Self {
-        Self { server, audit, failover }
+    pub fn new(
+        server: Arc<Server>,
+        audit: Option<Arc<AuditLog>>,
+        failover: Arc<dyn Failover>,
+        try_policy: TryPolicy,
+    ) -> Self {
+        Self { server, audit, failover, try_policy }
     }
 
     /// Reads the membership rows from the system shard, linearizably.
@@ -125,7 +132,9 @@ macro_rules! serve {
 serve! {
     reads {
         cluster_status(ClusterStatusRequest) -> ClusterStatusResponse;
+        get_policy(GetPolicyRequest) -> GetPolicyResponse;
         greet(GreetRequest) -> GreetResponse;
+        hold_writes(HoldWritesRequest) -> HoldWritesResponse;
         list_endpoints(ListEndpointsRequest) -> ListEndpointsResponse;
         list_keys(ListKeysRequest) -> ListKeysResponse;
         list_quarantined(ListQuarantinedRequest) -> ListQuarantinedResponse;
@@ -146,6 +155,8 @@ serve! {
         split_shards(SplitShardsRequest) -> SplitShardsResponse;
         seal_cluster(SealClusterRequest) -> ChangeResponse;
         promote_standby(PromoteStandbyRequest) -> PromoteStandbyResponse;
+        remove_standby(RemoveStandbyRequest) -> RemoveStandbyResponse;
+        change_policy(ChangePolicyRequest) -> ChangeResponse;
         switch_format(SwitchFormatRequest) -> ChangeResponse;
         refuse_entry(RefuseEntryRequest) -> ChangeResponse;
         release_quarantined(ReleaseQuarantinedRequest) -> ChangeResponse;
@@ -190,10 +201,10 @@ impl AdminService {
         let (is_sealed, successor) = (number % 2 == 1, self.server.successor());
         if request.undo && is_sealed {
             match self.failover.withdraw_seal(number, request.force).await {
-                Err(error) if request.force && self.server.may_have_running_standby() => {
+                Err(error) if request.force && self.server.has_standby() => {
                     return Err(refused(format!(
                         "{}. A standby could still be promoted under this seal. To go on without the storage, stop all \
-                         standbys, and restart the nodes without `backup.storage` and with `backup.break_lease = true`",
+                         standbys, and run `everstep standby remove` first",
                         error.message()
                     )));
                 }
@@ -229,6 +240,35 @@ impl AdminService {
         request: admin::PromoteStandbyRequest,
     ) -> Result<admin::PromoteStandbyResponse, Status> {
         self.failover.promote(request).await
+    }
+
+    async fn remove_standby(
+        &self,
+        request: admin::RemoveStandbyRequest,
+    ) -> Result<admin::RemoveStandbyResponse, Status> {
+        self.require("removals of standbys", Rule::ClusterPolicy).await?;
+        if self.server.directory.access().is_standby {
+            return Err(refused("this cluster is a standby: stop it, and run the command on its primary".into()));
+        }
+        let had_standby = self.server.has_standby();
+        match self.failover.release_standbys().await {
+            Err(error) if error.code() != Code::Unavailable => return Err(error),
+            Err(error) if had_standby && !request.without_storage => {
+                return Ok(admin::RemoveStandbyResponse { had_standby, storage_error: error.message().into() });
+            }
+            Ok(()) | Err(_) => self.server.set_has_standby(false).await?,
+        }
+        super::policy::await_nodes(&self.server, |node| node.fencing.as_ref().is_none_or(|it| it.lease_left.is_none()))
+            .await?;
+        Ok(admin::RemoveStandbyResponse { had_standby, ..Default::default() })
+    }
+
+    async fn hold_writes(&self, request: admin::HoldWritesRequest) -> Result<admin::HoldWritesResponse, Status> {
+        if self.server.directory.members().contains(&request.node_id) {
+            let time = Duration::from_millis(request.millis).min(super::last_copy::TIME_MAX);
+            self.server.directory.hold_writes(request.node_id, time);
+        }
+        Ok(admin::HoldWritesResponse {})
     }
 
     async fn refuse_entry(&self, request: admin::RefuseEntryRequest) -> Result<admin::ChangeResponse, Status> {

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use everstep_base::config::address;
 use everstep_base::quorum::is_majority;
 use proto::everstep::admin::v1::{ClusterStatusResponse, DiskSpeed, NodeStatus, ReplicaStatus, ShardStatus};
 use statemachine::access::RECOVERED;
@@ -123,7 +122,7 @@ pub fn problems(status: &ClusterStatusResponse) -> Vec<String> {
             .into_iter()
             .flatten(),
     );
-    problems.extend(status.nodes.iter().flat_map(|node| threats_to_writes(node, status.nodes.len())));
+    problems.extend(status.nodes.iter().flat_map(|node| threats_to_writes(node).into_iter().chain(policy_error(node))));
     if status.shards.first().is_some_and(|system| system.leader != 0) {
         problems.extend(only_copy::wait_for_only_copy(status).into_iter().chain(wait_for_successor(status)));
     }
@@ -165,7 +164,12 @@ pub fn removed_with_writes(status: &ClusterStatusResponse) -> BTreeSet<u64> {
     status.nodes.iter().flat_map(|node| node.removed_with_writes.iter().copied()).collect()
 }
 
-fn threats_to_writes(node: &NodeStatus, nodes: usize) -> Vec<String> {
+fn policy_error(node: &NodeStatus) -> Option<String> {
+    let error = &node.policy.as_ref().filter(|policy| !policy.error.is_empty())?.error;
+    Some(format!("node {} cannot follow the cluster's policy: {error}", node.node_id))
+}
+
+fn threats_to_writes(node: &NodeStatus) -> Vec<String> {
     let NodeStatus { node_id: id, entries_in_doubt, foreign_caller, lacks_member_file, .. } = *node;
     let mut threats = Vec::new();
     if entries_in_doubt > 0 {
@@ -182,14 +186,8 @@ fn threats_to_writes(node: &NodeStatus, nodes: usize) -> Vec<String> {
     }
     if lacks_member_file {
         threats.push(format!(
-            "node {id} cannot write its member file, and could run another cluster if its data were lost or set back: restart it with \
+            "node {id} cannot write its member file, and could run beside its cluster if its data were set back: restart it with \
              a writable --member-file once this is the only problem"
-        ));
-    } else if nodes > 1 && node.names_no_member && !address::is_loopback(&node.peer_address) {
-        // Nodes on one machine lose the member file only together with the whole cluster.
-        threats.push(format!(
-            "node {id} would found another cluster if its machine were set up anew: add `join` to its configuration, and restart it \
-             once this is the only problem"
         ));
     }
     threats
@@ -422,12 +420,12 @@ mod tests {
     }
 
     #[test]
-    fn the_first_node_needs_join_once_it_has_members_on_other_machines() {
-        for (nodes, address, expected) in [(3, "10.0.0.1:1", 1), (3, "localhost:1", 0), (1, "10.0.0.1:1", 0)] {
-            let mut status = healthy(nodes);
-            (status.nodes[0].names_no_member, status.nodes[0].peer_address) = (true, address.into());
-            assert_eq!(problems(&status).len(), expected, "{nodes} nodes, {address}");
-        }
+    fn a_node_that_cannot_follow_the_policy_is_a_problem_but_one_whose_file_differs_is_not() {
+        let mut status = healthy(3);
+        status.nodes[1].policy.get_or_insert_default().overridden = vec!["auth".into()];
+        assert_eq!(problems(&status), [""; 0]);
+        status.nodes[1].policy.get_or_insert_default().error = "no key".into();
+        assert_eq!(problems(&status), ["node 2 cannot follow the cluster's policy: no key"]);
     }
 
     #[test]

@@ -111,8 +111,9 @@ impl Uptimes {
 }
 
 pub(crate) fn stored(directory: &Path) -> Result<Uptime, StoreError> {
-    let bytes = Note::Uptime.read(directory)?.and_then(|text| hex::decode(text).ok()).unwrap_or_default();
-    Ok(Uptime::decode(bytes::Bytes::from(bytes)).unwrap_or_default())
+    let bytes = hex::decode(Note::Uptime.read(directory)?.unwrap_or_default()).ok();
+    let uptime = bytes.and_then(|bytes| Uptime::decode(bytes::Bytes::from(bytes)).ok());
+    uptime.ok_or_else(|| StoreError::corrupt("data directory", "its file `uptime` is damaged: replace this node"))
 }
 
 /// Fails if the log lacks what the node's latest run has synced. Returns false if that is unknown, and `None` if no run is recorded.

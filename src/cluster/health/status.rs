@@ -39,10 +39,6 @@ pub struct NodeMetadata {
     pub configured_nodes: u32,
     /// The configuration has neither other `peers` nor `join`.
     pub names_no_member: bool,
-    /// `backup.lease`, which takes effect once the cluster has a standby.
-    pub wants_lease: bool,
-    /// `backup.break_lease` without a storage: the operator has stopped all standbys.
-    pub breaks_lease: bool,
     /// For so many replicas the node has memory and open files.
     pub replicas_max: u32,
     pub node: state::Node,
@@ -110,7 +106,7 @@ impl Server {
             broken_links: self.broken_links(),
             configured_nodes: metadata.configured_nodes,
             replicas_max: metadata.replicas_max,
-            names_no_member: metadata.names_no_member,
+            policy: self.policy_status.lock().clone(),
             heartbeat_micros: micros(self.groups.config().heartbeat),
             ..self.own_condition()
         }
@@ -200,7 +196,7 @@ impl Server {
             let response = self.directory.peers.client(node.node_id)?.node_status(status_request()).await?;
             Ok::<_, tonic::Status>(response.into_inner())
         };
-        let asked = tokio::time::Instant::now();
+        let (asked, lease_begin) = (tokio::time::Instant::now(), everstep_base::clock::lease_time());
         let status = match tokio::time::timeout(self.answer_timeout(node.node_id), answer).await {
             Ok(Ok(status)) => {
                 self.round_trips.note(node.node_id, asked.elapsed());
@@ -209,7 +205,7 @@ impl Server {
                     self.directory.leader_hints.note(led.shard, led.term, led.leader);
                 }
                 if let Some(left @ 1..) = status.fencing.as_ref().and_then(|fencing| fencing.lease_left) {
-                    self.directory.extend_lease(asked + std::time::Duration::from_nanos(left));
+                    self.directory.extend_lease(lease_begin + Duration::from_nanos(left));
                 }
                 admin::NodeStatus { version: version::release(&status.version, status.format).into(), ..status }
             }

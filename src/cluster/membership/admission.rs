@@ -237,8 +237,9 @@ pub(crate) fn is_other_directory(recorded: &[u8], own: &[u8]) -> bool {
 /// Returns the error message for a node whose data directory differs from the directory that the cluster has on record.
 pub(crate) fn other_directory(node_id: u64) -> String {
     format!(
-        "node {node_id} is a member with another data directory, and this one knows none of its votes: start a node \
-         with a new node_id and `join`, then `everstep cluster replace {node_id} NEW`"
+        "node {node_id} is a member with another data directory, and this one knows none of its votes. At that node's address, \
+         start again with an empty data_dir, which takes its place. Elsewhere, use a new node_id and `join`, and then `everstep \
+         cluster replace {node_id} NEW`"
     )
 }
 

@@ -30,9 +30,9 @@ pub(super) fn refuse_if_called(server: &Server) -> Result<(), BootstrapError> {
     Note::Called.read(server.data_dir())?.map_or(Ok(()), |why| Err(refusal(server, &why)))
 }
 
-/// Returns whether a new or lone node listens for a call. On a loopback address only a recovered one does, so that development
-/// servers start at once.
-pub(super) fn may_be_called(server: &Server) -> bool {
+/// Returns whether a lone node listens for a call. On a loopback address only a recovered one does, so that development servers
+/// start at once.
+fn may_be_called(server: &Server) -> bool {
     !is_loopback(&server.metadata.node.peer_address) || server.is_recovered()
 }
 
@@ -42,8 +42,7 @@ pub(super) async fn look_for_members(
     plan: &Bootstrap,
     stored: &StoredMembers,
 ) -> Result<(), BootstrapError> {
-    let will_found = !server.groups.has_data(SYSTEM_SHARD) && plan.join.is_empty();
-    if (will_found || stored.is_only_voter) && plan.voters.len() <= 1 && may_be_called(server) {
+    if stored.is_only_voter && plan.voters.len() <= 1 && may_be_called(server) {
         sleep(LISTEN_FOR).await;
     }
     refuse_forgotten_cluster(server).await?;
@@ -135,7 +134,7 @@ pub(super) async fn refuse_forgotten_cluster(server: &Server) -> Result<(), Boot
     }
 }
 
-pub(super) async fn refuse_caller(server: &Server, caller: u64) -> BootstrapError {
+async fn refuse_caller(server: &Server, caller: u64) -> BootstrapError {
     let why = format!(
         "node {caller} calls this node as a member of an existing cluster, which this data directory does not know"
     );

@@ -1,4 +1,5 @@
-//! Starts this node's shards, and creates the cluster if it does not exist yet.
+//! Starts this node's shards, and creates the cluster if it does not exist yet. An empty node gets here only once
+//! `lifecycle` has found it a cluster, or `everstep init` has asked for one.
 //!
 //! A node first asks the other nodes whether it may take part (`membership::greet`), because a node that was removed or
 //! has lost its data must not vote. A new cluster is then created in three steps: the system shard, the cluster record,
@@ -29,7 +30,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::only_voter::StoredMembers;
 use super::{Admission, alone, founding, member_file, only_voter, origin, replicas, rival_recovery};
-use crate::admin::{access, time_zones};
+use crate::admin::{access, policy, time_zones};
 use crate::{RouteError, SYSTEM_SHARD, Server, Target, health};
 
 /// How long a Raft group may be leaderless before any voter initializes it, instead of only its designated first voter.
@@ -74,7 +75,7 @@ pub enum BootstrapError {
     #[error("{0}")]
     Refused(String),
     #[error(
-        "node {0} was removed from the cluster; a node id is used once: start it with another node_id, a new data_dir and \
+        "node {0} was removed from the cluster; a node id is used once: to add it again, start it with a new data_dir and \
          `join`. Keep the old one if a node was ever started from an older disk image: it may have the only copy of writes, \
          which `everstep inspect` prints with --log or --truncated"
     )]
@@ -150,6 +151,8 @@ pub async fn bootstrap(
     server.tasks.spawn("replicas", replicas::keep(server.clone()));
     put_node(server, plan).await?;
     catch_up(server, plan).await?;
+    declare_file(server, plan).await?;
+    server.tasks.spawn("declaration of the file", policy::keep_file_declared(server.clone()));
     wait_for_data_shards(server, plan).await?;
     // The first requests to a new cluster must not meet the built-in time zones. The loop reports and retries a failure.
     tokio::time::timeout(PROPOSE_TIMEOUT, time_zones::update_led_shards(server)).await.ok();
@@ -329,6 +332,14 @@ async fn catch_up(server: &Arc<Server>, plan: &Bootstrap) -> Result<(), Bootstra
         let Err(error) = server.router.read(Target::System, Instant::now() + INITIALIZE_AFTER).await else { break };
         tracing::debug!(%error, "waiting for the system shard");
         sleep(RETRY_DELAY).await;
+        check_admission_again(server, plan).await?;
+    }
+    Ok(())
+}
+
+/// Waits until this node follows the cluster's policy, so that it never serves by its file alone.
+async fn declare_file(server: &Arc<Server>, plan: &Bootstrap) -> Result<(), BootstrapError> {
+    while timeout(PROPOSE_TIMEOUT, policy::declare_file(server)).await.is_err() {
         check_admission_again(server, plan).await?;
     }
     Ok(())

@@ -1,6 +1,6 @@
 //! Switches the cluster to a newer data format. The system shard's leader proposes the switch once every node supports
 //! the format. Earlier versions cannot take part afterwards, so an upgraded cluster first waits an hour, during which a
-//! rollback is still possible.
+//! rollback is still possible, or for as long as `features.format_switch` is off.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,9 +34,9 @@ pub(crate) async fn switch_format(server: Arc<Server>) {
         // A cluster created by a version that supports this format has no older version to roll back to, so it need not
         // wait.
         let created_in_it = cluster.first_format >= format.number();
-        if format <= server.directory.format()
-            || !(created_in_it || has_run_long_enough(&status, everstep_base::clock::now()))
-        {
+        let is_held = !server.directory.live.cluster().features.format_switch;
+        let is_due = created_in_it || (!is_held && has_run_long_enough(&status, everstep_base::clock::now()));
+        if format <= server.directory.format() || !is_due {
             continue;
         }
         let op = Op { kind: Some(Kind::SwitchFormat(SwitchFormat { format: format.number() })) };

@@ -3,7 +3,6 @@
 //! Such a node cannot know whether it had a directory before, with votes and entries that it has now forgotten. Nor can
 //! a member that was away meanwhile. So a cluster is founded only when all founders answer, and each of them records the
 //! incarnations of all before it votes. Whoever has worked with a founder can therefore tell its directory from a later one.
-//! The founders also listen for a call first, because nodes that joined them may have outlasted all their machines.
 //!
 //! A restored cluster, or one that an earlier version founded, has no such record. There the node first has its
 //! incarnation committed, by a quorum that does not include it.
@@ -19,7 +18,6 @@ use proto::everstep::admin::v1::GreetResponse;
 use tokio::time::{Instant, sleep};
 
 use super::admission::{Admission, decide, list, other_directory};
-use super::alone::{self, LISTEN_FOR};
 use super::bootstrap::{Bootstrap, BootstrapError, ask_to_join};
 use super::handshake::greet_and;
 use crate::Server;
@@ -89,11 +87,7 @@ pub(super) async fn wait_until_recorded(
 ) -> Result<Admission, BootstrapError> {
     let (node, incarnation) = (server.directory.this_node(), &server.metadata.incarnation);
     let (began, warnings, mut previous) = (Instant::now(), Throttle::new(WARNING_INTERVAL), None);
-    // A single founder has listened already.
-    let needs_listening = plan.voters.len() > 1 && alone::may_be_called(server);
     loop {
-        let has_listened = began.elapsed() >= LISTEN_FOR || !needs_listening;
-        let caller = server.directory.peers.identity().early_caller();
         let (admission, finding) = greet_and(server, &plan.cluster_id, addresses, |own, answers| {
             (decide(own, answers), find(node, incarnation, &plan.voters, answers))
         })
@@ -102,12 +96,7 @@ pub(super) async fn wait_until_recorded(
         if is_refused || !server.founders.lock().0.is_empty() || simulation::omits(Safeguard::FoundersRecord) {
             return Ok(admission);
         }
-        // The call came before this round, so not from the cluster that these nodes are founding.
-        if let (Finding::AllEmpty(_), Some(caller)) = (&finding, caller) {
-            return Err(alone::refuse_caller(server, caller).await);
-        }
         match finding {
-            Finding::AllEmpty(_) if !has_listened => sleep(RETRY_DELAY).await,
             Finding::OtherDirectory => return Ok(Admission::Refused(other_directory(node))),
             Finding::Unrecorded => return ask_to_join(server, plan, addresses).await.map(Admission::Member),
             // Only two equal rounds show that all these directories were empty at the same time.

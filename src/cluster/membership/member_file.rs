@@ -1,6 +1,6 @@
 //! Keeps a node from starting with a data directory other than its newest one.
 //!
-//! An older image has forgotten votes, entries and members, and an empty directory looks like a new installation. Other nodes can
+//! An older image has forgotten votes, entries and members. Other nodes can
 //! tell that only while they are in reach. So a node copies each timestamp of its directory (`health::rollback`) to a file outside
 //! it, from the time when it has other members or was recovered. A recovery keeps the timestamps, so one from an older copy is
 //! refused too.
@@ -16,6 +16,7 @@ use everstep_base::simulation::{self, Safeguard};
 use everstep_base::telemetry::throttle::Throttle;
 use everstep_storage::identity::{self, Note};
 use proto::everstep::admin::v1::Survey;
+use statemachine::settings::Policy;
 
 use super::bootstrap::{Bootstrap, BootstrapError};
 use super::{list, origin};
@@ -105,20 +106,11 @@ impl Record {
     }
 }
 
-/// Fails if the directory is older than the file, or would begin a new cluster beside members that the file names. A new cluster
-/// waits for its `peers`, so it cannot run beside those.
+/// Fails if the directory has data that is older than the file.
 pub(super) fn check(server: &Server, plan: &Bootstrap) -> Result<(), BootstrapError> {
-    let Some(path) = &plan.member_file else { return Ok(()) };
+    let Some(path) = plan.member_file.as_ref().filter(|_| server.groups.has_data(SYSTEM_SHARD)) else { return Ok(()) };
     let Some(record) = Record::later_than(server.uptimes.written_before_start(), path)? else { return Ok(()) };
-    if server.groups.has_data(SYSTEM_SHARD) {
-        return record.require_restored(server.directory.this_node(), &plan.data_dir, path, &plan.voters);
-    }
-    if !plan.join.is_empty() || (record.members.is_subset(&plan.voters) && !server.metadata.names_no_member) {
-        return Ok(());
-    }
-    let why = "this node was a member of a cluster, but its data directory is empty: check data_dir, or start with another \
-               node_id and `join`. To begin another cluster";
-    Err(record.refusal(why, path))
+    record.require_restored(server.directory.this_node(), &plan.data_dir, path, &plan.voters)
 }
 
 /// Checks a stopped node in the same way. The operator has to vouch for the survey's members.
@@ -138,7 +130,7 @@ fn may_have_been_alone(server: &Server) -> bool {
 /// Runs until dropped.
 pub(super) async fn keep(server: Arc<Server>, path: PathBuf) {
     let (mut changed, warnings) = (server.directory.row_versions.watch_cluster(), Throttle::new(WARNING_INTERVAL));
-    let (mut is_kept, mut was_alone) = (path.exists(), false);
+    let (mut is_needed, mut was_alone) = (path.exists(), false);
     let node = server.directory.this_node();
     changed.mark_changed();
     loop {
@@ -152,8 +144,13 @@ pub(super) async fn keep(server: Arc<Server>, path: PathBuf) {
         let mut members = BTreeSet::from_iter(server.directory.rows().nodes.iter().copied());
         members.remove(&node);
         was_alone |= may_have_been_alone(&server);
-        is_kept |= !members.is_empty() || server.directory.cluster().is_some_and(|cluster| cluster.recovered != 0);
-        if !is_kept {
+        is_needed |= !members.is_empty() || server.directory.cluster().is_some_and(|cluster| cluster.recovered != 0);
+        // Nothing else would show `--init` that a cluster has had a backup or authentication which its file lacks.
+        let lacks_sections = |policy: Policy| {
+            let own = server.directory.live.file.policy();
+            policy.sections.keys().any(|name| !own.contains_key(name))
+        };
+        if !is_needed && !path.exists() && !server.directory.policy().is_some_and(lacks_sections) {
             continue;
         }
         // An image from before a change of the members or voters is refused, however young it is.
@@ -163,7 +160,7 @@ pub(super) async fn keep(server: Arc<Server>, path: PathBuf) {
         let (path, text) = (path.clone(), Record { node, written: server.uptimes.own().written, members }.encode());
         let Ok(written) = blocking::spawn(move || identity::set_marker(&path, Some(&text))).await else { continue };
         // Nodes of earlier versions may have a read-only configuration, which is a problem only where one image makes a cluster.
-        server.lacks_member_file.store(was_alone && written.is_err(), Ordering::Relaxed);
+        server.lacks_member_file.store(is_needed && was_alone && written.is_err(), Ordering::Relaxed);
         if let Some(error) = written.err().filter(|_| warnings.admit("unwritable").is_some()) {
             tracing::warn!(%error, "cannot write the member file: choose another with --member-file");
         }

@@ -18,6 +18,7 @@ use everstep_storage::{LogId, LogStore, ReplicaDirectory, StorageConfig, StoreEr
 use futures::future::join_all;
 use proto::Message;
 use proto::everstep::admin::v1::{GreetResponse, Survey, SurveyedReplica};
+use statemachine::settings::Policy;
 use statemachine::standby::Stage;
 use statemachine::state::MemberState;
 use statemachine::{Format, op, tables};
@@ -95,6 +96,16 @@ impl Recovery {
 
     pub fn survey(&self) -> &Survey {
         &self.survey
+    }
+
+    /// Returns the cluster's policy, unless the data is older than format 5.
+    pub fn policy(&self) -> Result<Option<Policy>, BootstrapError> {
+        Ok(tables::cluster(&self.replicas[&SYSTEM_SHARD].rows())?.and_then(|cluster| cluster.policy))
+    }
+
+    /// Makes the recovered cluster one without the original's backup and archive.
+    pub fn mark_as_drill(&mut self) {
+        self.survey.is_drill = true;
     }
 
     /// Returns the shards whose replicas are damaged. Only a single survivor keeps them.
@@ -356,6 +367,7 @@ fn first_command(plan: &RecoveryPlan, shard: u32) -> Command {
         node_id: plan.kept[&shard].node,
         uuid: plan.uuid.clone(),
         layout,
+        is_drill: plan.is_drill(),
     }))
 }
 

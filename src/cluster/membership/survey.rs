@@ -94,6 +94,14 @@ impl RecoveryPlan {
         Ok(unknown)
     }
 
+    pub fn has_split(&self, shard: u32) -> bool {
+        self.splits.iter().any(|split| split.parent == shard)
+    }
+
+    pub(super) fn is_drill(&self) -> bool {
+        self.surveys.iter().any(|survey| survey.is_drill)
+    }
+
     pub(super) fn time_of_survey(&self, node: u64) -> i64 {
         self.surveys.iter().find(|survey| survey.node_id == node).map_or(0, |survey| survey.time)
     }

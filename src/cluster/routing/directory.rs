@@ -8,9 +8,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use everstep_base::clock;
 use everstep_base::config::LiveConfig;
+use everstep_base::config::live::Stored;
 use everstep_raft::{Group, Leadership, OutboundRequests, ReadView, Reader};
 use parking_lot::RwLock;
+use statemachine::settings::Policy;
 use statemachine::tables::Access;
 use statemachine::{Format, Kv, Rule, slot_of, state, tables};
 use tokio::sync::watch;
@@ -38,7 +41,10 @@ pub struct Directory {
     /// Makes the local system shard replica apply entries promptly, because its rows are constantly read without a read
     /// barrier.
     system_reader: OnceLock<Reader>,
-    /// From when on this node is [`ReadOnly::Unchecked`].
+    /// Until when this node holds writes back for each node that is stopping.
+    pub(super) holds: RwLock<BTreeMap<u64, tokio::time::Instant>>,
+    /// From when on this node is [`ReadOnly::Unchecked`]. Like `lease_end`, it is a `clock::lease_time`, because a standby may be
+    /// promoted while this machine is suspended.
     pub(super) unchecked_from: RwLock<Option<tokio::time::Instant>>,
     pub(super) was_checked: AtomicBool,
     pub(super) needs_lease: AtomicBool,
@@ -80,7 +86,8 @@ impl Directory {
             system_reader: OnceLock::new(),
             unchecked_from: RwLock::default(),
             needs_lease: AtomicBool::new(false),
-            lease_end: RwLock::new(tokio::time::Instant::now()),
+            lease_end: RwLock::new(clock::lease_time()),
+            holds: RwLock::default(),
             was_checked: false.into(),
         })
     }
@@ -239,9 +246,17 @@ impl Directory {
     pub fn update_settings(&self) {
         let report = |fault: &statemachine::Fault| tracing::error!(%fault, "cannot read the system shard");
         self.live.update(|| {
-            let stored = tables::settings(&self.local(SYSTEM_SHARD)?).inspect_err(report).ok()?;
-            Some((stored, self.cluster().is_none() || self.format().has(Rule::LiveSettings)))
+            Some(Stored {
+                settings: tables::settings(&self.local(SYSTEM_SHARD)?).inspect_err(report).ok()?,
+                has_names: self.cluster().is_none() || self.format().has(Rule::LiveSettings),
+                policy: self.policy().map(|policy| policy.sections),
+            })
         });
+    }
+
+    /// Returns the cluster's policy once this node follows it. Until then its own file applies, which may yet set the policy.
+    pub fn policy(&self) -> Option<Policy> {
+        self.cluster()?.policy.clone().filter(|policy| policy.files.contains_key(&self.this_node()))
     }
 
     /// Returns the members that are not known to be down, including this node.
@@ -296,7 +311,7 @@ impl Directory {
 
     /// Returns the shard's time on this node, in nanoseconds since the epoch.
     pub fn time(&self, shard: u32) -> i64 {
-        self.group(shard).map_or_else(crate::now, |group| everstep_base::clock::in_shard(group.earliest_time()))
+        self.group(shard).map_or_else(crate::now, |group| clock::in_shard(group.earliest_time()))
     }
 
     /// Returns the rows of the local replica without a read barrier: they may be stale.

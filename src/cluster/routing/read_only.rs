@@ -13,6 +13,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use everstep_base::clock;
 use everstep_base::quorum::is_majority;
 use statemachine::op::op::Kind;
 use statemachine::tables::Access;
@@ -30,6 +31,8 @@ pub enum ReadOnly {
     Sealed,
     /// This node alone, until it knows that no standby was promoted while it or the cluster was down, or had no lease.
     Unchecked,
+    /// This node alone, while a node whose stop will end a quorum waits for the backup to get the last writes.
+    Stopping,
 }
 
 impl ReadOnly {
@@ -56,6 +59,7 @@ impl ReadOnly {
             Self::Unchecked => {
                 "the cluster waits for its backup storage to say whether another has taken its place, or for a quorum to seal itself"
             }
+            Self::Stopping => "the cluster is stopping, and completes its backup",
             Self::Standby => "the cluster is a standby, and answers only reads until it is promoted",
             Self::Sealed => {
                 "the cluster is sealed for a switch to its standby or after a recovery, and answers only reads"
@@ -68,7 +72,7 @@ impl ReadOnly {
     pub(crate) fn refusal(self) -> Result<Reject, RouteError> {
         match self {
             Self::Frozen => Ok(Reject::failed_precondition(self.explain())),
-            Self::AwaitsNodes | Self::Standby | Self::Sealed | Self::Unchecked => {
+            Self::AwaitsNodes | Self::Standby | Self::Sealed | Self::Unchecked | Self::Stopping => {
                 Err(RouteError::unavailable(self.explain()))
             }
         }
@@ -87,21 +91,21 @@ fn has_a_single_voter(rows: &Rows) -> bool {
 
 impl Directory {
     pub fn set_unchecked(&self, is_unchecked: bool) {
-        *self.unchecked_from.write() = is_unchecked.then(Instant::now);
+        *self.unchecked_from.write() = is_unchecked.then(clock::lease_time);
         self.was_checked.fetch_or(!is_unchecked, Ordering::Relaxed);
         self.row_versions.cluster_changed();
     }
 
     /// Lets this node accept writes for only this much longer, so that none gets through when it wakes from a pause.
     pub fn stay_checked_for(&self, time: Duration) {
-        let (mut from, now) = (self.unchecked_from.write(), Instant::now());
+        let (mut from, now) = (self.unchecked_from.write(), clock::lease_time());
         if from.is_none_or(|from| now < from) {
             *from = Some(now + time);
         }
     }
 
     pub fn is_unchecked(&self) -> bool {
-        self.unchecked_from.read().is_some_and(|from| from <= Instant::now()) || self.has_lease_ended()
+        self.unchecked_from.read().is_some_and(|from| from <= clock::lease_time()) || self.has_lease_ended()
     }
 
     /// Sets whether this node accepts writes only while the cluster has a lease from its backup storage.
@@ -113,7 +117,7 @@ impl Directory {
 
     pub fn extend_lease(&self, until: Instant) {
         let mut end = self.lease_end.write();
-        let had_ended = (*end..until).contains(&Instant::now());
+        let had_ended = (*end..until).contains(&clock::lease_time());
         *end = until.max(*end);
         drop(end);
         if had_ended {
@@ -125,11 +129,18 @@ impl Directory {
     pub fn lease_left(&self) -> Option<Duration> {
         self.needs_lease
             .load(Ordering::Relaxed)
-            .then(|| self.lease_end.read().saturating_duration_since(Instant::now()))
+            .then(|| self.lease_end.read().saturating_duration_since(clock::lease_time()))
     }
 
     pub fn has_lease_ended(&self) -> bool {
         self.lease_left() == Some(Duration::ZERO)
+    }
+
+    /// Holds writes back for this long, on behalf of a node that is stopping.
+    pub(crate) fn hold_writes(&self, node: u64, time: Duration) {
+        let (mut holds, now) = (self.holds.write(), Instant::now());
+        holds.insert(node, now + time);
+        holds.retain(|_, until| now < *until);
     }
 
     /// Returns the read-only state of the cluster, or else that of this node.
@@ -139,11 +150,15 @@ impl Directory {
 
     /// Returns the read-only state that blocks this op, if any. Ops that manage the cluster itself are never blocked.
     pub(crate) fn read_only_for(&self, op: &op::Op) -> Option<ReadOnly> {
-        let (read_only, kind) = (self.read_only_here()?, op.kind.as_ref()?);
+        let is_held = || self.holds.read().values().any(|until| Instant::now() < *until);
+        let read_only = self.read_only_here().or_else(|| is_held().then_some(ReadOnly::Stopping))?;
+        let kind = op.kind.as_ref()?;
         let passes = match read_only {
             ReadOnly::Frozen | ReadOnly::AwaitsNodes => op_metadata::is_about_cluster(kind),
             ReadOnly::Standby | ReadOnly::Sealed => access::accepts(self.access(), kind),
             ReadOnly::Unchecked => self.passes_unchecked(kind),
+            // The backup learns a shard's time from a Tick.
+            ReadOnly::Stopping => op_metadata::is_about_members(kind) || matches!(kind, Kind::Tick(_)),
         };
         (!passes).then_some(read_only)
     }

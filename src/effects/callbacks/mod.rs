@@ -76,7 +76,8 @@ impl CallbackSender {
         let header = |name: &str| completion.header.get(name).map_or("", String::as_str);
         let token = complete::open_token(&self.router, header(headers::CALLBACK_TOKEN))?;
         // The token stands in the handler's history, so readers of that namespace know it.
-        if self.config.auth.required && !token.external && token.handler_namespace_id != completion.namespace_id {
+        let has_roles = self.router.directory.live.cluster().auth.required;
+        if has_roles && !token.external && token.handler_namespace_id != completion.namespace_id {
             return Err(handler_error("UNAUTHORIZED", "only the handler's namespace may complete the operation"));
         }
         let op = Complete {

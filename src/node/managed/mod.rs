@@ -2,7 +2,6 @@
 //! rather than from the configuration, and delays its shutdown while a quorum needs it. [`everstep_cluster::lifecycle`]
 //! has the rules.
 
-mod empty;
 mod probe;
 
 use std::collections::BTreeSet;
@@ -19,13 +18,13 @@ use everstep_cluster::lifecycle::{self, Neighbours, Phase};
 use everstep_cluster::tasks::Fatal;
 use everstep_raft::Origin;
 use everstep_storage::identity;
-use proto::everstep::lifecycle::v1::InitRequest;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use self::probe::Readiness;
-use super::certificates::Certificates;
-use super::{Node, Removed, name_removal, plan};
+use super::empty::{self, Start};
+use super::start::name_removal;
+use super::{Node, Removed, neighbours, plan};
 
 #[derive(Default)]
 pub struct Options {
@@ -55,22 +54,10 @@ fn unfenced(join: &[String], fenced: &[String]) -> anyhow::Result<Vec<String>> {
     Ok(pods)
 }
 
-/// How a managed node enters its cluster at startup.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Start {
-    /// The node creates a new cluster, with itself as the only voter.
-    Create,
-    /// The node asks the nodes in `join` to admit it, unless its data directory already contains a cluster.
-    Join,
-    /// The node is already a member. It must not ask to join again: the response needs a leader, and after a crash the
-    /// election may need this node's vote.
-    Resume,
-}
-
 /// Runs a node until `stop` is cancelled and the cluster can do without it, or until the node fails.
 #[boxed]
 pub async fn run(config: Config, options: Options, stop: CancellationToken) -> anyhow::Result<()> {
-    ensure!(config.join.contains(&config.advertised_peer_address()), "join: must list all nodes, this one included");
+    ensure!(config.joins_itself(), "join: must list all nodes, this one included");
     let (readiness, seen) = watch::channel(Readiness::NoMember);
     if let Some(address) = options.probe {
         probe::serve(address, seen, options.probe_metrics).await?;
@@ -114,18 +101,6 @@ pub async fn run(config: Config, options: Options, stop: CancellationToken) -> a
     }
 }
 
-/// Asks the first node in `join` to create or restore a cluster, unless a cluster exists. `report` receives progress
-/// messages.
-pub async fn init(
-    config: &Config,
-    request: InitRequest,
-    time_limit: Duration,
-    report: impl Fn(&str),
-) -> anyhow::Result<String> {
-    let neighbours = Neighbours::new(config, Certificates::read(config)?.connector);
-    lifecycle::init(&neighbours, request, time_limit, report).await
-}
-
 async fn start(config: Config, options: &Options, readiness: &watch::Sender<Readiness>) -> anyhow::Result<Node> {
     let pods = unfenced(&config.join, &options.fenced_pods)?;
     if !pods.contains(&config.advertised_peer_address()) {
@@ -134,7 +109,10 @@ async fn start(config: Config, options: &Options, readiness: &watch::Sender<Read
     }
     let (node_id, start) = match stored_place(&config).await? {
         Some(place) => place,
-        None => empty::wait_for_cluster(&config, &options.file).await?,
+        None => {
+            empty::wait_for_cluster(&config, &super::Options { file: options.file.clone(), ..Default::default() })
+                .await?
+        }
     };
     tracing::info!(node = node_id, ?start, "the node has its id");
     readiness.send_replace(Readiness::Unready);
@@ -173,8 +151,7 @@ async fn stored_place(config: &Config) -> anyhow::Result<Option<(u64, Start)>> {
     let Some((node_id, _)) = identity::owner(directory)? else {
         return Ok(Some((config.node_id, Start::Join)));
     };
-    let neighbours = Neighbours::new(config, Certificates::read(config)?.connector);
-    if let Some(is_confirmed) = lifecycle::check_if_obsolete(&neighbours, directory).await? {
+    if let Some(is_confirmed) = lifecycle::check_if_obsolete(&neighbours(config)?, directory).await? {
         ensure!(is_confirmed, "no member has confirmed yet that it has this removed node's writes");
         tracing::warn!(
             node = node_id,

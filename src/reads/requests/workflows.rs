@@ -27,7 +27,8 @@ impl Read for GetRun {
 
     fn run(&self, rows: &dyn Kv, _: InTime<'_>) -> Decided<Self::Output> {
         let (_, run) = resolve(rows, &self.namespace_id, &self.workflow_id, &self.run_id)?;
-        Ok(FoundRun { version: route::of_workflow(&route::Stored(rows), &run)?, run: Some(*run) })
+        let may_be_stale = statemachine::workflow::stale_cache::may_be_stale(&tables::shard_row(rows)?, &run);
+        Ok(FoundRun { version: route::of_workflow(&route::Stored(rows), &run)?, may_be_stale, run: Some(*run) })
     }
 }
 

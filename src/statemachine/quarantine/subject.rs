@@ -240,7 +240,7 @@ fn of_kind(kind: &Kind) -> Option<Subject> {
         Kind::SwitchFormat(_) | Kind::RecoverCluster(_) | Kind::RestoreCluster(_) | Kind::EndSweep(_) => None,
         Kind::RegisterNamespace(_) | Kind::UpdateNamespace(_) | Kind::DeprecateNamespace(_) => None,
         Kind::DeleteNamespace(_) | Kind::SetNamespaceLimits(_) | Kind::ChangeSearchAttributes(_) => None,
-        Kind::UpdateQueueConfig(_) | Kind::SetSurvival(_) => None,
+        Kind::UpdateQueueConfig(_) | Kind::SetSurvival(_) | Kind::Policy(_) => None,
     }
 }
 

@@ -194,7 +194,8 @@ fn a_surviving_node_becomes_the_whole_cluster() {
     let mut shard = Shard::of(3);
     shard.place(1, &[1, 2, 3]);
     shard.done(remove(2, 0));
-    let recover = |uuid: &str| Kind::RecoverCluster(RecoverCluster { node_id: 2, uuid: uuid.into(), layout: None });
+    let recover =
+        |uuid: &str| Kind::RecoverCluster(RecoverCluster { node_id: 2, uuid: uuid.into(), ..Default::default() });
     shard.done(recover("first"));
     assert_eq!([1, 2, 3].map(|id| shard.state(id)), [MemberState::Removed, MemberState::Active, MemberState::Removed]);
     assert_eq!(tables::nodes(&shard.0).expect("readable"), [node(2)]);

@@ -8,6 +8,7 @@ pub mod members;
 pub mod namespace;
 pub mod namespace_limits;
 pub mod placement;
+pub mod policy;
 pub mod queue_config;
 pub mod recover;
 pub mod restore;

@@ -18,6 +18,9 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &RecoverCluster) -> Decided<answer:
     // Switch to the entry's format: the surviving node knows it, and no other node is left to ask.
     cluster.feature_level = ctx.format.number();
     cluster.survival = None;
+    if let Some(policy) = &mut cluster.policy {
+        super::policy::recover(policy, op.is_drill);
+    }
     let layout = op.layout.as_ref().filter(|_| ctx.has(Rule::Splits));
     super::shards::reset(ctx, &mut cluster, op.node_id, layout)?;
     if layout.is_some() {

@@ -18,8 +18,8 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &RestoreCluster) -> Decided<answer:
     if ctx.has(Rule::RestoreIsRecorded) {
         (cluster.restored, cluster.frozen) = (true, op.frozen);
     }
-    // The goal was set for other nodes, and the promotion was that of another cluster.
-    cluster.survival = None;
+    // The goal and the policy were set for other nodes, and the promotion was that of another cluster.
+    (cluster.survival, cluster.policy) = (None, None);
     let layout = op.layout.as_ref().filter(|_| ctx.has(Rule::Splits));
     super::shards::reset(ctx, &mut cluster, op.node_id, layout)?;
     if ctx.has(Rule::Standby) && !ctx.shard.access.is_standby {

@@ -40,7 +40,11 @@ fn child_with(parent: &MemoryKv, slot: u16) -> MemoryKv {
     let row = tables::shard_row(parent).expect("no fault");
     tables::put_shard_row(
         &mut txn,
-        ShardRow { access: Access { is_retired: true, ..row.access }, format: crate::Format::NEWEST, ..row },
+        ShardRow {
+            access: Access { is_retired: true, ..row.access },
+            format: row.format.max(crate::Format::V4),
+            ..row
+        },
     );
     let children = vec![SlotRange { first_slot: slot.into(), last_slot: slot.into(), shard: 2 }];
     tables::put_lineage(&mut txn, vec![Split { parent: 1, children, ..Split::default() }]);

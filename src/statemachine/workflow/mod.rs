@@ -39,7 +39,7 @@ pub mod retried_calls;
 pub mod run;
 pub mod signal;
 pub mod signal_with_start;
-mod stale_cache;
+pub mod stale_cache;
 pub mod start;
 pub mod start_task;
 pub mod sticky;

@@ -1,6 +1,6 @@
 //! Moves a run's workflow tasks off a sticky queue: on the worker's request, or because no worker polls that queue.
 
-use super::{Run, task};
+use super::{Run, stale_cache, task};
 use crate::op::{Done, UnqueueTask, answer};
 use crate::reject::Decided;
 use crate::{Context, Reject, Rule, checked};
@@ -9,7 +9,10 @@ use crate::{Context, Reject, Rule, checked};
 pub fn reset(ctx: &mut Context<'_, '_>, op: checked::ResetSticky<'_>) -> Decided<answer::Kind> {
     let namespace = op.namespace;
     let mut run = Run::load_open(ctx, &namespace.id, &op.workflow_id, &op.run_id)?;
-    if run.row.sticky.take().is_some() {
+    if op.evicts && ctx.has(Rule::IdleRunsDistrustCaches) {
+        stale_cache::refresh(ctx, &mut run)?;
+        run.finish(ctx)?;
+    } else if run.row.sticky.take().is_some() {
         run.finish(ctx)?;
     }
     Ok(answer::Kind::Done(Done {}))

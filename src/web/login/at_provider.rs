@@ -39,10 +39,10 @@ pub(crate) struct Returned {
 }
 
 pub(crate) async fn begin(State(login): State<Login>, Query(wanted): Query<Wanted>) -> Response {
-    let (Some(provider), Some(authenticator)) = (&login.provider, &login.services.authenticator) else {
+    let Some((provider, authenticator)) = login.provider() else {
         return Redirect::to(&public_path::of("/login")).into_response();
     };
-    match provider.begin(authenticator).await {
+    match provider.begin(&authenticator).await {
         Ok((attempt, page)) => {
             let kept = format!("{}.{}", attempt.verifier, URL_SAFE_NO_PAD.encode(wanted.next.path()));
             ([(SET_COOKIE, login.attempt_cookie(&attempt, &kept, ATTEMPT_LIFETIME))], Redirect::to(&page))
@@ -57,7 +57,7 @@ pub(crate) async fn finish(
     headers: HeaderMap,
     Query(returned): Query<Returned>,
 ) -> Response {
-    let (Some(provider), Some(authenticator)) = (&login.provider, &login.services.authenticator) else {
+    let Some((provider, authenticator)) = login.provider() else {
         return Redirect::to(&public_path::of("/login")).into_response();
     };
     let Some((attempt, next)) = kept_attempt(&headers, &returned.state) else {
@@ -69,7 +69,7 @@ pub(crate) async fn finish(
         let refusal = Refusal::Denied(format!("the provider answered {:?}", truncate(&reason, REASON_BYTES_MAX)));
         return login.failed(&refusal, &next);
     }
-    let (session, token) = match provider.finish(authenticator, &attempt, &returned.code).await {
+    let (session, token) = match provider.finish(&authenticator, &attempt, &returned.code).await {
         Ok((session, token)) if is_cookie_value(&session) => (session, token),
         Ok(_) => return login.failed(&Refusal::Denied("the user has too many roles for a cookie".into()), &next),
         Err(refusal) => return login.failed(&refusal, &next),

@@ -11,8 +11,8 @@ const DEEP: &str = "/namespaces/a/workflows?query=a+%3D+1";
 const DEEP_AS_NEXT: &str = "next=%2Fnamespaces%2Fa%2Fworkflows%3Fquery%3Da%2B%253D%2B1";
 
 fn with_authenticator(authenticator: Arc<Authenticator>, audit: Option<Arc<AuditLog>>) -> Login {
-    let services = Services { authenticator: Some(authenticator), audit, ..services() };
-    Login { services: Arc::new(services), provider: None, is_encrypted: false, passes_token: false }
+    let services = Services { authentication: Some(authenticator).into(), audit, ..services() };
+    Login { services: Arc::new(services), is_encrypted: false, passes_token: false }
 }
 
 async fn body_of(response: Response<Body>) -> String {
@@ -164,10 +164,7 @@ async fn a_roll_out_needs_the_write_role_and_a_form_of_this_site() {
 async fn users_log_in_at_an_identity_provider() {
     let provider =
         Provider::start(Behavior { id_token: json!({ "groups": ["operators"] }), ..Behavior::default() }).await;
-    let login = Login {
-        provider: LoginProvider::new(&provider.login()).map(Arc::new),
-        ..with_authenticator(authenticator(&provider.auth(), &provider.login(), Arc::default()), None)
-    };
+    let login = with_authenticator(authenticator(&provider.auth(), &provider.login(), Arc::default()), None);
     let ask = async |path: &str, cookie: &str| {
         let request = Request::builder().uri(path).header("cookie", cookie).body(Body::empty()).expect("a request");
         pages(login.clone()).oneshot(request).await.expect("infallible")

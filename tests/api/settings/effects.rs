@@ -213,6 +213,7 @@ pub(super) fn case(key: Key, p: &Probe) -> (&'static str, LocalBoxFuture<'_, boo
             let batch = async |id| call!(p, start_batch_operation, {"jobId": id, "reason": "r", "visibilityQuery": "TaskQueue = 'q'", "maxOperationsPerSecond": 0.01, "signalOperation": {"signal": "s"}});
             batch("a").await.is_ok() && batch("b").await.is_err()
         }),
+        FormatSwitch => unreachable!("no request shows its effect"),
         Deployments => with("1", async { refuses_worker(p, ["other", "1", "q"]).await }),
         Versions => with("1", async { refuses_worker(p, ["shop", "2", "q"]).await }),
         QueuesPerVersion => with("1", async { refuses_worker(p, ["shop", "1", "other"]).await }),

@@ -67,7 +67,8 @@ async fn every_live_key_has_its_effect_and_only_in_its_scope() {
     let endpoint = json!({"spec": {"name": "shop", "target": {"worker": {"namespace": "other", "taskQueue": "q"}}}});
     OperatorServiceClient::new(channel).create_nexus_endpoint(request(&endpoint)).await.expect("an endpoint");
     let (mut changes, mut of_namespaces) = (Vec::new(), Vec::new());
-    for &key in Key::ALL {
+    // Holding the format switch takes an upgraded cluster, so tests/formats checks it.
+    for &key in Key::ALL.iter().filter(|key| **key != Key::FormatSwitch) {
         let (plain, changed) =
             (Probe::new(client.clone(), key.field()).await, Probe::new(client.clone(), key.name()).await);
         let value = effects::case(key, &changed).0;

@@ -101,10 +101,15 @@ async fn verify_fails_for_each_loss_until_the_next_backup_repairs_it() {
         lose(&top);
         let broken = site.backup_in(&storage, &["verify"]);
         assert!(!broken.is_ok, "without {what}: {broken:?}");
-        for command in [&["create"][..], &["verify", "--restore"]] {
-            let mended = site.backup_in(&storage, command);
-            assert!(mended.is_ok, "{command:?} without {what}: {mended:?}");
-        }
+        let created = site.backup_in(&storage, &["create"]);
+        assert!(created.is_ok, "without {what}: {created:?}");
+        // No node has the snapshots of earlier one-off backups any more.
+        let mended = site.backup_in(&storage, &["verify", "--restore"]);
+        let is_promise = |line: &str| line.contains("LOST: the one-off backup of");
+        let mut lost = mended.text.lines().filter(|line| line.contains("LOST"));
+        let has_only_lost_moments = lost.clone().next().is_some() && lost.all(is_promise);
+        assert!(mended.is_ok || has_only_lost_moments, "without {what}: {mended:?}");
+        assert!(mended.text.contains("shard 2 was restored"), "without {what}, the restore is not tested: {mended:?}");
     }
     site.node.shutdown().await;
 }
@@ -150,6 +155,8 @@ async fn deleted_manifests_are_reported_until_they_are_put_back_or_given_up() {
 
     remove(&manifests[0]);
     remove(&records[0]);
+    assert_eq!(beginning(&site), None, "the first one-off backup is lost");
+    remove(&shard.with_file_name("kept"));
     assert!(beginning(&site) > Some(before));
 
     remove(&shard);
@@ -173,6 +180,9 @@ async fn a_loss_without_a_trace_is_found_by_the_period_that_must_be_kept() {
 
     let top = entries(&site.storage()).remove(0);
     ["2/snapshots", "expected/2"].iter().for_each(|folder| remove(&entries(&top.join(folder))[0]));
+    let promised = site.backup(&["verify"]);
+    assert!(!promised.is_ok && promised.text.contains("LOST: the one-off backup of"), "{}", promised.text);
+    remove(&top.join("kept"));
     let (plain, kept) = (site.backup(&["verify"]), verify());
     assert!(
         plain.is_ok && plain.text.contains("not checked: whether the backup should have more moments"),

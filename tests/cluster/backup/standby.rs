@@ -185,19 +185,16 @@ async fn a_lease_is_announced_when_no_rollback_can_end_it() {
     let mut config = site(directory.path(), "data/node-1");
     (config.cluster_id, config.backup.lease) = ("dev-b07b6d9b-4b30-4603-8232-043f3551887b".into(), true);
     let primary = Node::start(config.clone()).await.expect("it starts");
-    fill(&primary, &site(directory.path(), "standby"), true).await;
+    let standby = standby_of(&primary, site(directory.path(), "standby")).await;
     let lease = entries(&directory.path().join("backup"))[0].join("claims/lease");
     until(&primary, "it has a lease", |status| status.nodes[0].fencing.iter().any(|its| its.lease_left.is_some()))
         .await;
     assert_eq!(primary.server().do_all_need_the_lease(), None);
     expect(&primary, "cluster upgrade", true, "format");
     restarts::until("the lease is announced", async || lease.exists()).await;
-    primary.shutdown().await;
-
-    (config.backup.storage, config.backup.break_lease) = (None, true);
-    config.bootstrap.namespaces.push(NamespaceSeed::named("new"));
-    let primary = Node::start(config).await.expect("it starts");
-    primary.namespaces().by_name("new").await.expect("it is created without a lease");
+    standby.shutdown().await;
+    expect(&primary, "standby remove", true, "the standby is removed");
+    assert!(!lease.exists() && primary.server().fencing().lease_left.is_none());
     primary.shutdown().await;
 }
 
@@ -213,9 +210,10 @@ async fn a_primary_remembers_its_successor_until_it_is_unsealed_by_force() {
     let directory = testkit::tempdir();
     mount(directory.path(), "share");
     let primary = Node::start(site(directory.path(), "primary")).await.expect("it starts");
-    fill(&primary, &site(directory.path(), "standby"), true).await;
+    let standby = standby_of(&primary, site(directory.path(), "standby")).await;
     until(&primary, "it knows of the standby", |status| status.nodes[0].fencing.iter().any(|its| its.has_standby))
         .await;
+    standby.shutdown().await;
     expect(&primary, "cluster seal", true, "is sealed");
     primary.shutdown().await;
     mount(directory.path(), "empty");

@@ -147,6 +147,7 @@ pub fn check(kind: &mut Kind, world: &World) -> Checked {
         | Kind::SettleShard(_)
         | Kind::PreferLeader(_)
         | Kind::SetSurvival(_)
+        | Kind::Policy(_)
         | Kind::SwitchFormat(_)
         | Kind::RecoverCluster(_)
         | Kind::RestoreCluster(_) => Ok(()),

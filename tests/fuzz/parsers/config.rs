@@ -49,6 +49,8 @@ fn check(config: &Config) {
     if config.validate().is_ok() {
         std::hint::black_box(config.core_limits().to_proposal());
         let written = config.to_toml().expect("it can be written");
-        assert_eq!(&Config::parse(&written).expect("it can be read again"), config);
+        let read = Config::parse(&written).expect("it can be read again");
+        // A written file has all sections.
+        assert_eq!(&Config { omitted: config.omitted.clone(), ..read }, config);
     }
 }

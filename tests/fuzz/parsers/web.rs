@@ -38,7 +38,7 @@ pub fn input(input: &[u8]) {
     if is_sent("host") && is_sent("origin") && !is_from_another_site(&headers) {
         assert!(origin.ends_with(&format!("://{entered}")));
     }
-    std::hint::black_box(Guard { settings: Arc::default(), needs_login: false }.knows_host(&headers));
+    std::hint::black_box(Guard { settings: Arc::default(), authentication: Default::default() }.knows_host(&headers));
     assert!(cookie(&headers, "a").is_none_or(|value| !value.contains(';')));
 }
 

@@ -116,7 +116,7 @@ pub async fn replicas_are_equal(nodes: &[u64]) {
     eventually(120, "progress", async || {
         let compare = async |ShardStatus { shard, committed, replicas, .. }| {
             let nodes = Vec::from_iter(
-                nodes.iter().copied().filter(|node| replicas.iter().any(|replica| replica.node_id == *node)),
+                nodes.iter().copied().filter(|node| replicas.iter().any(|replica| is_at(replica.node_id, *node))),
             );
             let request = ShardDigestsRequest { shard, index: committed + 32 };
             let asked = nodes.iter().map(async |&node| within(35, admin(node).shard_digests(request)).await);
@@ -167,4 +167,9 @@ pub async fn safety(site: &Site, load: &Load) {
     require(doubled.is_empty() && stale.is_empty(), "safety", || {
         format!("doubled: {doubled:?}; stale reads: {stale:?}")
     });
+}
+
+/// Returns whether a node runs on a machine, which gets another id with a new disk.
+fn is_at(node_id: u64, machine: u64) -> bool {
+    everstep_cluster::lifecycle::is_successor(node_id, machine)
 }

@@ -23,6 +23,8 @@ use crate::world::{self, percent, pick};
 
 /// The queue that has workers at every node, also at those that are broken.
 pub const SHARED_QUEUE: &str = "orders";
+/// Most scenarios have no worker there.
+pub const LEDGER_QUEUE: &str = "nobody";
 /// Each so many requests go to another ledger, whose history then fits into one page.
 const REQUESTS_PER_LEDGER: u64 = 20;
 const ATTEMPTS_MAX: usize = 4;
@@ -122,7 +124,7 @@ async fn signal(mut client: Client, number: u64) -> Result<(), Status> {
         request_id: number.to_string(),
         signal_name: number.to_string(),
         workflow_type: Some(WorkflowType { name: "Ledger".into() }),
-        task_queue: queue("nobody"),
+        task_queue: queue(LEDGER_QUEUE),
         ..Default::default()
     };
     within(pick(&[1, CALL_SECONDS]), client.signal_with_start_workflow_execution(request)).await.map(drop)

@@ -201,7 +201,7 @@ fn start(config: Config) -> Process {
         let ended = if is_pod {
             managed::run(config, managed::Options::default(), stop).await
         } else {
-            everstep_node::run(config, member_file, stop).await
+            everstep_node::run(config, everstep_node::Options { member_file, ..Default::default() }, stop).await
         };
         let why = ended.err().map(|error| format!("{error:#}"));
         world::with(|world| world.end_process(why));

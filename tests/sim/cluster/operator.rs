@@ -4,7 +4,8 @@ use std::future::Future;
 use std::time::Duration;
 
 use everstep_base::transport::{self, Settings};
-use everstep_cluster::problems;
+use everstep_cluster::lifecycle::is_successor;
+use everstep_cluster::{problems, removed_with_writes};
 use futures::future::join_all;
 use proto::everstep::admin::v1::admin_client::AdminClient;
 use proto::everstep::admin::v1::{ClusterStatusRequest, ClusterStatusResponse, DisarmRequest, ReplaceNodeRequest};
@@ -64,17 +65,22 @@ pub async fn serving(nodes: &[u64]) -> Vec<u64> {
 }
 
 /// Starts the nodes that are down, and waits until all serve and the status has no problem. The operator knows that no
-/// disk was set back, and does not give the first node `join`.
+/// disk was set back.
 pub async fn bring_up(site: &Site) {
     eventually(90, "progress", async || {
         site.start_all().await;
         crate::checks::no_node_has_exited(site);
-        let mut status = status(pick(&site.nodes)).await?;
-        status.nodes.iter_mut().for_each(|node| node.names_no_member = false);
+        let status = status(pick(&site.nodes)).await?;
         for node in status.nodes.iter().filter(|node| node.entries_in_doubt > 0) {
             world::count("disarmed alarms");
             let request = DisarmRequest { entries: node.entries_in_doubt, ..Default::default() };
             within(5, admin(node.node_id).disarm(request)).await.ok();
+        }
+        let replaced = |node: &u64| status.nodes.iter().any(|it| it.node_id > *node && is_successor(it.node_id, *node));
+        let removed_with_writes = Vec::from_iter(removed_with_writes(&status).into_iter().filter(replaced));
+        if !removed_with_writes.is_empty() && !site.has_pods() {
+            let request = DisarmRequest { removed_with_writes, ..Default::default() };
+            join_all(site.nodes.iter().map(async |node| within(5, admin(*node).disarm(request.clone())).await)).await;
         }
         let (problems, serving) = (problems(&status), serving(&site.nodes).await);
         let is_healthy = problems.is_empty() && serving == site.nodes;

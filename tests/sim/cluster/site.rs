@@ -1,17 +1,22 @@
 //! The nodes of one cluster, with settings that follow from the seed.
 
+use std::cell::Cell;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use everstep_base::config::Config;
+use everstep_cluster::lifecycle;
+use tokio::task::spawn_local;
 use tokio::time::sleep;
 
 use crate::bucket;
 use crate::machines::{self, Order, data_dir, exit_of, is_running};
+use crate::operator::{eventually, status};
 use crate::world::{self, DISK_RESERVE_BYTES, pick};
 
 pub const API_PORT: u16 = 7233;
 pub const PEER_PORT: u16 = 7234;
+const INIT_TIME: Duration = Duration::from_secs(600);
 
 pub fn address(node: u64, port: u16) -> String {
     format!("10.0.0.{node}:{port}")
@@ -22,6 +27,8 @@ pub struct Site {
     founders: RangeInclusive<u64>,
     are_pods: bool,
     settings: String,
+    /// Whether a node has been started, so that `everstep init` has had its turn.
+    is_installed: Cell<bool>,
 }
 
 impl Site {
@@ -40,7 +47,7 @@ impl Site {
             settings += &format!("storage = '{}'\nlog_every = '{every}s'\n", bucket::LOCATION);
         }
         world::note(format!("nodes {founders:?}: {}", settings.replace('\n', "; ")));
-        Self { nodes: founders.clone().collect(), founders, are_pods: false, settings }
+        Self { nodes: founders.clone().collect(), founders, are_pods: false, settings, is_installed: false.into() }
     }
 
     /// Sets `backup.lease` for a cluster that has a backup.
@@ -94,13 +101,29 @@ impl Site {
         self.are_pods = true;
         self.forget_founders();
         self.start_all().await;
-        let (first, limit) = (self.config(self.nodes[0]), Duration::from_secs(60));
-        everstep_node::managed::init(&first, Default::default(), limit, |_| {}).await.expect("all pods are empty");
+        eventually(60, "progress", async || status(self.nodes[0]).await).await;
+    }
+
+    /// Runs `everstep init` in the background, unless a restore has given the cluster its data.
+    pub fn install(&self) {
+        if !self.is_installed.replace(true) && self.nodes.iter().all(|node| !data_dir(*node).exists()) {
+            let neighbours = everstep_node::neighbours(&self.config(self.nodes[0])).expect("it has no certificates");
+            spawn_local(async move { lifecycle::init(&neighbours, Default::default(), INIT_TIME, |_| {}).await });
+        }
+    }
+
+    /// Removes `[backup]` from the files with which nodes start from now on.
+    pub fn leave_backup_out(&mut self) {
+        self.settings.truncate(self.settings.find("[backup]").expect("it is always set"));
     }
 
     /// Replaces `peers` by `join` on all nodes.
     pub fn forget_founders(&mut self) {
         self.founders = 0..=0;
+    }
+
+    pub fn has_pods(&self) -> bool {
+        self.are_pods
     }
 
     pub fn zone(node: u64) -> u64 {
@@ -129,6 +152,7 @@ impl Site {
 
     /// Starts a node, unless it runs or has ended by itself.
     pub async fn start(&self, node: u64) {
+        self.install();
         if !is_running(node) && exit_of(node).is_none() {
             machines::order(node, Order::Start(Box::new(self.config(node)))).await;
             sleep(world::up_to(pick(&[0, 500]))).await;

@@ -121,6 +121,17 @@ pub fn set_survival(world: &mut World, random: &mut Random) -> Checked {
     call(world, random, Kind::SetSurvival(op::SetSurvival { survival: Some(survival) }))
 }
 
+pub fn change_policy(world: &mut World, random: &mut Random) -> Checked {
+    use statemachine::settings::{DeclareFile, PolicyOp, PutPolicy, policy_op};
+    let sections = [(random.one_of(["auth", "backup"]).into(), random.one_of(["", "a", "b"]).into())].into();
+    let kind = match random.index(4) {
+        0 => policy_op::Kind::HasStandby(random.percent(50)),
+        1 => policy_op::Kind::Put(PutPolicy { replaces: random.one_of([0, 1, 2]), sections }),
+        _ => policy_op::Kind::Declare(DeclareFile { node_id: any_id(world, random)?, sections, has_standby: false }),
+    };
+    call(world, random, Kind::Policy(PolicyOp { kind: Some(kind) }))
+}
+
 pub fn assign_slots(world: &mut World, random: &mut Random) -> Checked {
     let ranges = sound(tables::slot_ranges(&world.shards[SYSTEM].kv))?;
     let Some(&SlotRange { first_slot, last_slot, shard }) = random.pick(&ranges) else { return Ok(()) };
@@ -129,7 +140,7 @@ pub fn assign_slots(world: &mut World, random: &mut Random) -> Checked {
 
 pub fn recover(world: &mut World, random: &mut Random) -> Checked {
     let Some(&node_id) = random.pick(&member_ids(world)?) else { return Ok(()) };
-    let op = op::RecoverCluster { node_id, uuid: world.fresh("uuid"), layout: None };
+    let op = op::RecoverCluster { node_id, uuid: world.fresh("uuid"), layout: None, is_drill: random.percent(30) };
     world.call_in_turn(random, SYSTEM, Kind::RecoverCluster(op)).map(drop)
 }
 

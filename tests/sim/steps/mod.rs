@@ -181,6 +181,7 @@ kinds! {
     PlaceShard 2 Members => members::place,
     SettleShard 2 Members => members::settle,
     PreferLeader 1 Members => members::prefer,
+    ChangePolicy 1 Members since ClusterPolicy => members::change_policy,
     SetSurvival 1 Members since Locations => members::set_survival,
     AssignSlots 1 Members since SlotRanges => members::assign_slots,
     SetReplicas 1 Members since ReplicasOnVoters => members::set_replicas,

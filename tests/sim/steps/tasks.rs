@@ -208,7 +208,6 @@ pub fn unqueue(world: &mut World, random: &mut Random) -> Checked {
 pub fn reset_sticky(world: &mut World, random: &mut Random) -> Checked {
     let target = clients::workflow(world, random)?;
     let (workflow_id, run_id) = (target.id.clone(), target.run_id.clone());
-    target
-        .call(world, random, Kind::ResetSticky(op::ResetSticky { namespace: target.metadata(), workflow_id, run_id }))
-        .map(drop)
+    let reset = op::ResetSticky { namespace: target.metadata(), workflow_id, run_id, evicts: random.percent(30) };
+    target.call(world, random, Kind::ResetSticky(reset)).map(drop)
 }

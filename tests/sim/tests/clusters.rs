@@ -74,7 +74,7 @@ fn killed_processes_leave_no_entries_in_doubt() {
 
 #[test]
 fn an_emptied_first_node_founds_no_second_cluster() {
-    passes(&["46"], "replacements");
+    passes(&["46"], "signals");
     passes(&["66"], "refused starts");
     passes(&["76"], "refused starts");
 }
@@ -219,7 +219,7 @@ fn one_cluster_writes_after_a_failover() {
 
 #[test]
 fn a_promised_lease_outlasts_other_settings() {
-    passes(&["48"], "refused starts");
+    passes(&["48"], "faults");
 }
 
 #[test]
@@ -362,4 +362,13 @@ fn concurrency_limits_hold_during_faults() {
 fn archived_histories_outlast_a_restore_and_a_prune() {
     passes(&["4000000"], "compared histories");
     passes(&["4000001"], "pruned orders");
+}
+
+#[test]
+fn an_ordinary_day_loses_nothing() {
+    passes(&["5000000"], "empty starts");
+    passes(&["5000003"], "changes of the policy");
+    passes(&["5000005"], "signals");
+    passes(&["5000007"], "faults");
+    passes(&["5000008"], "evictions");
 }

@@ -109,6 +109,7 @@ keys! {
     WorkerCommands = features.worker_commands, Cluster;
     SignalRequestIds = features.signal_request_ids, Namespace;
     RawHistory = features.raw_history, Namespace;
+    FormatSwitch = features.format_switch, Cluster;
     RunningBatches = batches.running_per_namespace, Namespace;
     Deployments = deployments.per_namespace, Namespace;
     Versions = deployments.versions, Namespace;
@@ -133,6 +134,9 @@ impl Key {
     /// Like [`Self::named`], but explains why a name is no live key.
     pub fn parse(name: &str) -> Result<Self, String> {
         Self::named(name).ok_or_else(|| {
+            if crate::config::policy::has_key(name) {
+                return format!("{name} is part of the cluster's policy: change it with `everstep cluster policy`");
+            }
             if document::texts().any(|(known, _)| known == name) {
                 return format!("{name} cannot change while a node runs: set it in each node's file, and restart");
             }
@@ -218,7 +222,8 @@ mod tests {
         for (name, advice) in [
             ("limit.blobSize.error", "limits.blob_bytes?"),
             ("blob_byte", "limits.blob_bytes?"),
-            ("auth.required", "restart"),
+            ("listen.api", "restart"),
+            ("auth.required", "`everstep cluster policy`"),
         ] {
             assert!(Key::parse(name).is_err_and(|error| error.ends_with(advice)), "{name}");
         }

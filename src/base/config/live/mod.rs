@@ -1,4 +1,5 @@
-//! The configuration that is in force: a namespace's stored values, then the cluster's, the node's file and the defaults.
+//! The configuration that is in force: a namespace's stored values, then the cluster's values and policy, the node's file
+//! and the defaults.
 
 mod keys;
 
@@ -10,6 +11,7 @@ use statemachine::settings::{self, CLUSTER, Settings};
 
 pub use self::keys::{Key, Scope};
 use super::Config;
+use super::policy::Sections;
 
 /// A node's configuration with the stored settings. Read it for each use, and keep no copy of a live key.
 pub struct LiveConfig {
@@ -30,6 +32,17 @@ pub struct Resolved {
     entry_bytes: u64,
     /// The defaults that replace values of the file.
     postponed: BTreeMap<String, String>,
+    /// The cluster's policy, once it applies instead of the file's sections.
+    policy: Option<Sections>,
+}
+
+/// What the system shard says about the configuration.
+#[derive(Default)]
+pub struct Stored {
+    pub settings: Settings,
+    /// Whether the data format has limits by name. Without those, requests keep to the defaults that the state machine uses.
+    pub has_names: bool,
+    pub policy: Option<Sections>,
 }
 
 impl Resolved {
@@ -43,7 +56,16 @@ impl Resolved {
         }
         let budgets = by_name.values().chain([&cluster, file]).map(|config| config.core_limits());
         let (entry_steps, entry_bytes) = budgets.map(|it| (it.entry_steps, it.entry_bytes)).max().unwrap_or_default();
-        Self { version: stored.version, cluster, by_name, by_id, entry_steps, entry_bytes, postponed: BTreeMap::new() }
+        Self {
+            version: stored.version,
+            cluster,
+            by_name,
+            by_id,
+            entry_steps,
+            entry_bytes,
+            postponed: BTreeMap::new(),
+            policy: None,
+        }
     }
 
     pub fn of(&self, namespace: &str) -> &Arc<Config> {
@@ -108,23 +130,32 @@ impl LiveConfig {
         Arc::new(Self { changed_in_file: changed(&file), file, current })
     }
 
-    /// Takes over the settings that `read` returns, and whether the data format has limits by name. Without those, requests
-    /// keep to the defaults that the state machine uses. Calls take turns, so that an older read never replaces a newer one.
-    pub fn update(&self, read: impl FnOnce() -> Option<(Settings, bool)>) {
+    /// Takes over what `read` returns. Calls take turns, so that an older read never replaces a newer one.
+    pub fn update(&self, read: impl FnOnce() -> Option<Stored>) {
         let mut current = self.current.upgradable_read();
-        let Some((stored, has_names)) = read() else { return };
+        let Some(Stored { settings: stored, has_names, policy }) = read() else { return };
         let by_name = self.file.core_limits().to_proposal().by_name;
         let keys = Key::ALL.iter().filter(|key| !has_names && by_name.contains_key(key.field()));
         let postponed = BTreeMap::from_iter(keys.map(|key| (key.name().to_owned(), key.get(&Config::default()))));
-        if stored.version == current.version && postponed == current.postponed {
+        if stored.version == current.version && postponed == current.postponed && policy == current.policy {
             return;
         }
         if !postponed.is_empty() {
             tracing::warn!(keys = ?postponed.keys(), "these settings keep their defaults until data format 4");
         }
-        let file = Arc::new(with_values(Config::clone(&self.file), postponed.iter()));
-        let resolved = Resolved { postponed, ..Resolved::new(&file, &stored) };
+        let file = policy.as_ref().map_or_else(|| Config::clone(&self.file), |policy| self.following(policy));
+        let file = Arc::new(with_values(file, postponed.iter()));
+        let resolved = Resolved { postponed, policy, ..Resolved::new(&file, &stored) };
         current.with_upgraded(|current| *current = resolved);
+    }
+
+    /// Returns the file with the cluster's policy. One that only a newer version can read must not leave the door open.
+    fn following(&self, policy: &Sections) -> Config {
+        self.file.with_policy(policy).unwrap_or_else(|_| {
+            let mut own = Config::clone(&self.file);
+            own.auth.required |= policy.contains_key("auth");
+            own
+        })
     }
 
     /// Returns the keys of the file that wait for a newer data format.
@@ -163,7 +194,7 @@ mod tests {
     fn new_limits_wait_for_their_format() {
         let live = LiveConfig::new(Config::parse("limits = { workflow_id_bytes = 2000, signals = 5 }").expect("valid"));
         for (has_names, id_bytes) in [(false, 1000), (true, 2000)] {
-            live.update(|| Some((Settings::default(), has_names)));
+            live.update(|| Some(Stored { has_names, ..Stored::default() }));
             assert_eq!((live.cluster().limits.workflow_id_bytes, live.cluster().limits.signals), (id_bytes, 5));
         }
     }

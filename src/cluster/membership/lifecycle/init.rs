@@ -1,5 +1,5 @@
-//! Creates a cluster at an operator's request (`everstep init`). A managed node never creates a cluster on its own,
-//! because it cannot tell a new volume from a volume that has lost its data.
+//! Creates a cluster at an operator's request (`everstep init`). A node never creates one on its own, because it
+//! cannot tell a new volume from one that has lost its data, or is not mounted.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use tonic::{Code, Status};
 
 use super::Neighbours;
 
-const RETRY_DELAY: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Fails unless all other nodes report that they are empty. A node that does not respond may hold a cluster's data.
 #[boxed]
@@ -28,7 +28,7 @@ pub async fn check_all_empty(neighbours: &Neighbours) -> Result<(), Status> {
     join_all(neighbours.others().map(String::as_str).map(check)).await.into_iter().collect()
 }
 
-/// Asks the first node in `join` to create or restore a cluster, and retries until a cluster exists. Returns a message
+/// Asks the first of the nodes to create or restore a cluster, and retries until a cluster exists. Returns a message
 /// that names the cluster. The time that a restore takes does not count towards `time_limit`.
 pub async fn init(
     neighbours: &Neighbours,
@@ -36,7 +36,7 @@ pub async fn init(
     time_limit: Duration,
     report: impl Fn(&str),
 ) -> anyhow::Result<String> {
-    let Some(first) = neighbours.addresses.first() else { bail!("join: must list the peer ports of all nodes") };
+    let Some(first) = neighbours.addresses.first() else { bail!("there is no node to ask") };
     if let Some(Restore { storage, to, cluster, frozen, standby, .. }) = &request.restore {
         // The same id with other flags is another request.
         request.request_id += &format!(" {storage:?} {to:?} {cluster:?} {frozen} {standby}");
@@ -69,6 +69,11 @@ pub async fn init(
                     format!("{first} is starting")
                 }
                 Err(status) if status.code() == Code::FailedPrecondition => bail!("{}", status.message()),
+                Err(status) if status.code() == Code::Unimplemented => {
+                    bail!(
+                        "{first} is not the peer port of a node (`listen.peer` in its configuration, 7234 by default)"
+                    )
+                }
                 Err(_) if created => format!("{first} is starting"),
                 Err(status) => status.message().to_owned(),
             }

@@ -33,8 +33,17 @@ pub struct Neighbours {
 impl Neighbours {
     pub fn new(config: &Config, connector: Connector) -> Self {
         let peers = config.peers.iter().map(|peer| &peer.address);
-        let (cluster_id, addresses) = (config.cluster_id.clone(), config.join.iter().chain(peers).cloned().collect());
-        Self { connector, cluster_id, own: config.advertised_peer_address(), addresses }
+        let (own, mut addresses) =
+            (config.advertised_peer_address(), Vec::from_iter(config.join.iter().chain(peers).cloned()));
+        if addresses.is_empty() {
+            addresses.push(own.clone());
+        }
+        Self { connector, cluster_id: config.cluster_id.clone(), own, addresses }
+    }
+
+    /// For a command that knows only the addresses of some nodes.
+    pub fn at(addresses: Vec<String>, connector: Connector) -> Self {
+        Self { connector, cluster_id: String::new(), own: String::new(), addresses }
     }
 
     pub(super) fn others(&self) -> impl Iterator<Item = &String> {
@@ -66,6 +75,11 @@ impl Neighbours {
         Ok(self.describe(address).await?.phase())
     }
 
+    /// Returns what a node with an empty data directory waits for.
+    pub async fn waits_for(&self, address: &str) -> Option<String> {
+        Some(self.describe(address).await.ok().filter(|node| node.phase() == Phase::Empty)?.waits_for)
+    }
+
     pub(super) async fn describe(&self, address: &str) -> Result<GetPhaseResponse, Status> {
         let mut client = LifecycleClient::new(self.connect(address).await?);
         match timeout(ANSWER_TIMEOUT, client.get_phase(GetPhaseRequest {})).await {
@@ -83,9 +97,12 @@ impl Neighbours {
     }
 
     pub(super) async fn greet_with(&self, address: &str, request: GreetRequest) -> Option<GreetResponse> {
+        self.call(address, request).await.filter(|answer| !answer.cluster_id.is_empty())
+    }
+
+    async fn call(&self, address: &str, request: GreetRequest) -> Option<GreetResponse> {
         let mut client = AdminClient::new(self.connect(address).await.ok()?).max_decoding_message_size(usize::MAX);
-        let answer = timeout(ANSWER_TIMEOUT, client.greet(request)).await.ok()?.ok()?.into_inner();
-        Some(answer).filter(|answer| !answer.cluster_id.is_empty())
+        Some(timeout(ANSWER_TIMEOUT, client.greet(request)).await.ok()?.ok()?.into_inner())
     }
 
     pub async fn until_one_has_a_cluster(self) {
@@ -96,7 +113,13 @@ impl Neighbours {
 
     /// Greets all nodes concurrently. Returns the address and response of each node that belongs to a cluster.
     pub(crate) async fn greet_all(&self, node_id: u64) -> Vec<(&str, GreetResponse)> {
-        let answers = join_all(self.addresses.iter().map(|address| self.greet(address, node_id))).await;
+        self.greet_any(node_id).await.into_iter().filter(|(_, answer)| !answer.cluster_id.is_empty()).collect()
+    }
+
+    /// Likewise, but also for the nodes that are opening their data or founding a cluster.
+    pub(super) async fn greet_any(&self, node_id: u64) -> Vec<(&str, GreetResponse)> {
+        let request = GreetRequest { node_id, ..GreetRequest::default() };
+        let answers = join_all(self.addresses.iter().map(|address| self.call(address, request.clone()))).await;
         self.addresses.iter().zip(answers).filter_map(|(address, answer)| Some((address.as_str(), answer?))).collect()
     }
 }

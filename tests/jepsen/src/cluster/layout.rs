@@ -180,6 +180,8 @@ pub fn server(everstep: &Path, folder: &Path) -> Command {
 
 fn serve(command: &mut Command, folder: &Path) {
     command.arg("server").arg("--config").arg(folder.join("everstep.toml")).arg("--stop-on-stdin-eof");
+    // Earlier releases, from which some runs upgrade, ignore these variables.
+    command.envs([("EVERSTEP_INIT", "true"), ("EVERSTEP_INSECURE", "true")]);
     command.stdin(Stdio::piped()).kill_on_drop(true);
 }
 

@@ -239,7 +239,9 @@ pub async fn restored() {
     faults::inject(site.nodes.iter().map(|&node| Fault::Killed(node))).await;
     failover::restore_with(&restored, RestoreOptions { moment, ..Default::default() }).await;
     load.use_nodes(&restored.nodes);
-    // A restore brings back the runs that the cluster still had at its moment, so they are erased again.
+    // A restore brings back the runs that the cluster still had at its moment, and keeps them for an hour. They are erased again.
+    faults::inject(restored.nodes.iter().map(|&node| Fault::Clock(node, 3600))).await;
+    seconds(5).await;
     seconds(2 * RETENTION.as_secs()).await;
     erase_two(&restored, &mut closed.keys().take(2).cloned().collect()).await;
     check(&restored, &orders, &closed).await;

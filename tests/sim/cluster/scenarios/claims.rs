@@ -58,6 +58,8 @@ pub async fn progress_is_lost(is_missing: bool) {
 /// The primary's clock is wrong between two copies of its log, and only its data shard has an entry meanwhile.
 pub async fn one_shard_is_ahead() {
     let (primary, standby) = two_nodes(60, false).await;
+    // The system shard records the standby, and must be idle afterwards.
+    seconds(15).await;
     faults::inject([Fault::Clock(1, 7200)]).await;
     seconds(6).await;
     let written = START + everstep_base::clock::nanos(world::now());

@@ -67,22 +67,16 @@ pub async fn lease_switched_off() {
     restore(&standby, true).await;
     seconds(20).await;
     faults::inject([1, 2, 3, 4].map(|node| Fault::Bucket(node, BucketFault::Refuses))).await;
-    // A broken lease stays promised, because the bucket was not told.
-    restart(1, |config| (config.backup.storage, config.backup.break_lease) = (None, true)).await;
+    // Node 4 is new. Neither a file without a storage nor one with another storage takes the lease away.
+    restart(4, |config| config.backup.storage = None).await;
+    for node in [1, 2, 3, 4] {
+        restart(node, |config| config.backup.storage = Some("s3://backups/other".into())).await;
+    }
+    for node in [1, 2, 3, 4] {
+        restart(node, |config| config.backup.lease = false).await;
+    }
     checks::no_node_has_exited(&primary);
-    // Node 4 is new.
-    for node in [1, 4] {
-        restart(node, |config| config.backup.storage = None).await;
-        let why = machines::exit_of(node);
-        require(why.as_ref().is_some_and(|why| why.contains("break_lease")), "safety", || {
-            format!("n{node} says {why:?}")
-        });
-        world::count("refused starts");
-        restart(node, |config| config.backup.lease = false).await;
-    }
-    for node in [2, 3] {
-        restart(node, |config| config.backup.lease = false).await;
-    }
+    seconds(10).await;
     require(!writes(&primary).await, "safety", || "the primary writes without the lease that it has promised".into());
     let is_promoted = percent(50);
     if is_promoted {
@@ -93,8 +87,8 @@ pub async fn lease_switched_off() {
     faults::heal();
     bring_up(&primary).await;
     seconds(5).await;
-    restart(1, |config| config.backup.storage = None).await;
-    checks::no_node_has_exited(&primary);
+    faults::inject([1, 2, 3, 4].map(|node| Fault::Bucket(node, BucketFault::Refuses))).await;
+    seconds(70).await;
     let writers = [writes(&primary).await, writes(&standby).await];
     require(writers == [!is_promoted, is_promoted], "safety", || format!("{writers:?} write"));
 }
@@ -430,6 +424,6 @@ async fn recover_a_sealed_node(old: &Site) {
     machines::remove(&machines::data_dir(2));
     site.start(2).await;
     seconds(5).await;
-    require(machines::exit_of(2).is_some(), "safety", || "the emptied survivor founds another cluster".into());
+    require(!writes(&site).await, "safety", || "the emptied survivor founds another cluster".into());
     world::count("recoveries of sealed nodes");
 }

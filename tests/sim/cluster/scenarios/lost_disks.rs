@@ -37,12 +37,11 @@ async fn run_some(site: &Site, load: &Load) {
 
 /// One disk is emptied, perhaps while the cluster is being founded. Nothing may be lost.
 pub async fn emptied() {
-    let mut site = Site::new(1..=pick(&[3, 3, 3, 5]), None);
+    let site = Site::new(1..=pick(&[3, 3, 3, 5]), None);
     let (load, victim) = (Load::start(&site.nodes, 0), pick(&site.nodes));
     if percent(40) {
         site.start_all().await;
-        // Founders first listen for three seconds.
-        sleep(Duration::from_millis(2500) + world::up_to(2000)).await;
+        sleep(world::up_to(2000)).await;
         faults::inject([faults::crash(pick(&site.nodes))]).await;
     }
     for _ in 0..pick(&[1, 2]) {
@@ -53,16 +52,12 @@ pub async fn emptied() {
     run_some(&site, &load).await;
     load.pause.set(1000);
     site.start_all().await;
-    seconds(10).await;
-    if exit_of(victim).is_some() {
-        operator::replace(&mut site, victim).await;
-    }
+    seconds(20).await;
     bring_up(&site).await;
     checks::safety(&site, &load).await;
 }
 
-/// The node from which the cluster has grown loses its disk. Its configuration names no other node, so only its member
-/// file or a member's call can stop it.
+/// The node from which the cluster has grown loses its disk, or gets an early image. Its configuration names no other node.
 pub async fn emptied_first_node() {
     let mut site = Site::new(1..=1, None);
     bring_up(&site).await;
@@ -77,10 +72,6 @@ pub async fn emptied_first_node() {
         machines::take_image(1);
     }
     bring_up(&site).await;
-    let said = operator::status(2).await.map(|status| everstep_cluster::problems(&status).concat());
-    require(said.as_ref().is_ok_and(|said| said.contains("add `join`")), "truth", || {
-        format!("the status says {said:?}")
-    });
     let load = Load::start(&site.nodes, 300);
     let are_all_down = percent(50);
     seconds(2).await;
@@ -98,9 +89,14 @@ pub async fn emptied_first_node() {
     }
     site.start(1).await;
     seconds(10).await;
-    require(exit_of(1).is_some(), "safety", || "the emptied node has founded another cluster".into());
-    site.start_all().await;
-    operator::replace(&mut site, 1).await;
+    require(serving(&[1]).await.is_empty(), "safety", || "the emptied node has founded another cluster".into());
+    if exit_of(1).is_some() {
+        site.start_all().await;
+        operator::replace(&mut site, 1).await;
+    } else {
+        machines::order(1, Order::Kill).await;
+        site.forget_founders();
+    }
     bring_up(&site).await;
     checks::safety(&site, &load).await;
 }
@@ -315,7 +311,10 @@ pub async fn removed_machines_are_reused() {
     for node in [1, 2] {
         machines::remove(&data_dir(node));
         machines::forget_member_file(node);
-        machines::order(node, Order::Start(other.config(node).into())).await;
+    }
+    for node in [1, 2] {
+        world::with(|world| world.machine(node).exit.take());
+        other.start(node).await;
     }
     for config in configs {
         faults::inject([Fault::Terminated(config.node_id)]).await;

@@ -12,6 +12,7 @@ mod member_files;
 mod mishaps;
 mod missed_sweeps;
 mod only_voters;
+mod ordinary_days;
 mod outages;
 mod recoveries;
 mod rival_recoveries;
@@ -32,8 +33,13 @@ const FIRST_OF_SETTINGS: u64 = 2_000_000;
 const FIRST_OF_CONCURRENCY: u64 = 3_000_000;
 /// The seeds from this one on archive closed workflows.
 const FIRST_OF_ARCHIVE: u64 = 4_000_000;
+/// The seeds from this one on have an operator's ordinary days.
+const FIRST_OF_ORDINARY_DAYS: u64 = 5_000_000;
 
 pub async fn of_seed(seed: u64) {
+    if seed >= FIRST_OF_ORDINARY_DAYS {
+        return of_ordinary_days(seed).await;
+    }
     if seed >= FIRST_OF_ARCHIVE {
         return match seed % 10 {
             0 => archive::restored().await,
@@ -93,6 +99,16 @@ pub async fn of_seed(seed: u64) {
         7 if seed % 100 == 77 => lost_disks::killed_with_whole_disks().await,
         7 => lost_disks::set_back().await,
         _ => of_standbys(seed).await,
+    }
+}
+
+async fn of_ordinary_days(seed: u64) {
+    match seed % 10 {
+        0..=2 => ordinary_days::volumes_come_late().await,
+        3 | 4 => ordinary_days::policy_changes().await,
+        5 | 6 => ordinary_days::clean_stop().await,
+        7 => ordinary_days::standby_is_given_up().await,
+        _ => ordinary_days::worker_outlives_a_restore().await,
     }
 }
 
