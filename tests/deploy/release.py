@@ -25,11 +25,7 @@ def version_of(program):
 
 VERSION, RELEASED = version_of(EVERSTEP), version_of(EVERSTEP_RELEASED)
 assert VERSION != RELEASED, "an upgrade needs two versions"
-IMAGES = {
-    f"everstep:{VERSION}": EVERSTEP,
-    f"everstep:{RELEASED}": EVERSTEP_RELEASED,
-    "everstep:0.2.0": os.environ["EVERSTEP_0_2_0"],
-}
+IMAGES = {f"everstep:{VERSION}": EVERSTEP, f"everstep:{RELEASED}": EVERSTEP_RELEASED}
 
 
 class Release:
@@ -56,6 +52,8 @@ class Release:
         return self.run("kubectl", "--namespace", self.namespace, *arguments, **options)
 
     def helm(self, verb, *flags, chart=CHART, succeeds=True, **values):
+        if verb == "install" and chart == CHART and "tls" not in values:
+            values.setdefault("insecure", True)
         file = self.folder / "values.json"
         file.write_text(json.dumps(values))
         flags = ("--namespace", self.namespace, "--values", file, *flags)

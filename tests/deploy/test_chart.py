@@ -5,13 +5,12 @@ import json
 import subprocess
 import time
 
-import pytest
 from control_plane import http, until
 from kubelet import address_of
 from release import EVERSTEP, RELEASED, ROOT
 
 PODS = ("orders-0", "orders-1", "orders-2")
-COMMITS = {"0.2.0": "af03e47", "0.3.0": "fbd2b6a"}
+RELEASE_COMMIT = "d60da9c"
 
 
 def scrape(release, pod):
@@ -26,18 +25,18 @@ def job_has(release, condition):
     return any(c["type"] == condition for job in jobs for c in job["status"].get("conditions", []))
 
 
-def install_released(release, version):
+def install_released(release):
     archive = release.folder / "old.tar"
-    release.run("git", "-C", ROOT, "archive", "--output", archive, COMMITS[version], "packaging/helm")
+    release.run("git", "-C", ROOT, "archive", "--output", archive, RELEASE_COMMIT, "packaging/helm")
     release.run("tar", "-C", release.folder, "-xf", archive)
-    release.helm("install", chart=release.folder / "packaging/helm/everstep", image={"tag": version}, foundingNodes=3)
+    release.helm("install", chart=release.folder / "packaging/helm/everstep", image={"tag": RELEASED})
     release.await_whole(1, 2, 3)
-    if version != "0.2.0":
-        until("the Job is complete", lambda: job_has(release, "Complete"))
+    until("the Job is complete", lambda: job_has(release, "Complete"))
     release.write()
 
 
 def test_a_cluster_with_tls_survives_a_power_cut_and_lost_volumes(release):
+    release.kubectl("label", "namespace", release.namespace, "pod-security.kubernetes.io/enforce=restricted")
     release.create_certificates()
     release.helm("install", "--wait", tls={"secret": "tls"})
     release.await_whole(1, 2, 3)
@@ -221,24 +220,16 @@ def test_backup_and_restore(release):
         release.await_whole(101, 2, 3)
 
 
-@pytest.mark.parametrize("version", ["0.2.0", RELEASED])
-def test_an_installation_of_a_released_chart_upgrades(release, version):
-    install_released(release, version)
-    assert "needs Everstep 0.3.0" in release.upgrade(image={"tag": "0.2.0"}, succeeds=False).stderr
-
-    if version == "0.2.0":
-        release.kubelet.power_off("orders-0")
-        until("orders-0 is not ready", lambda: "orders-0" not in release.ready())
-        assert "orders-0 is not ready" in release.upgrade(image={"tag": ""}, succeeds=False).stderr
-        release.kubelet.power_on("orders-0")
-        release.await_whole(1, 2, 3)
+def test_an_installation_of_the_released_chart_upgrades(release):
+    install_released(release)
+    assert "set insecure=true" in release.upgrade(image={"tag": ""}, succeeds=False).stderr
 
     # The rollout is held after the first pod, so that an old one restarts with the new configuration.
     hold = {"spec": {"updateStrategy": {"rollingUpdate": {"partition": 2}}}}
     release.kubectl("patch", "statefulset", "orders", "--patch", json.dumps(hold))
     with release.serving(fewest_nodes=2):
         before = release.ready()
-        release.upgrade(image={"tag": ""})
+        release.upgrade(image={"tag": ""}, insecure=True)
         until("orders-2 is new", lambda: release.ready().get("orders-2") not in (None, before["orders-2"]))
         release.kubelet.power_off("orders-0")
         until("orders-0 is not ready", lambda: "orders-0" not in release.ready())
@@ -253,23 +244,6 @@ def test_an_installation_of_a_released_chart_upgrades(release, version):
         if release.await_replacement(2, 102):
             release.everstep("cluster", "disarm", "--yes")
         release.await_whole(1, 102, 3)
-
-
-def test_an_upgrade_mends_a_pod_of_the_chart_0_2_0_that_has_lost_its_volume(release):
-    install_released(release, "0.2.0")
-    release.lose_volume("orders-1")
-    until("orders-1 is refused", lambda: "another data directory" in release.kubelet.log("orders-1"))
-    release.upgrade(image={"tag": ""}, upgradeWithUnreadyPods=True)
-    until("the lost volume raises an alarm", lambda: release.await_replacement(2, 102))
-    until(
-        "the alarm is ended",
-        lambda: (
-            release.everstep("cluster", "disarm", "--yes", succeeds=None).returncode == 0
-            and release.everstep("cluster", "status", succeeds=None).returncode == 0
-        ),
-    )
-    release.await_whole(1, 102, 3)
-    release.assert_has(release.acknowledged)
 
 
 def test_values_that_would_do_nothing_are_refused_and_settings_reach_the_nodes(release):
@@ -288,6 +262,9 @@ def test_pods_learn_their_locations_from_labels_or_values(release):
     release.upgrade(locations=["eu.a", "eu.b", "eu.c"], requireSpread=["region"])
     until("all pods are new", lambda: all(release.ready().get(pod) not in (None, before[pod]) for pod in PODS))
     assert release.await_whole(1, 2, 3)["survives"] == ["node", "zone"]
+    template = release.get("apps:statefulsets/orders")["spec"]["template"]
+    release.upgrade(locations=["eu.a", "eu.b", "eu.c", "eu.d"])
+    assert release.get("apps:statefulsets/orders")["spec"]["template"] == template
     spread = release.pods()["orders-0"]["spec"]["topologySpreadConstraints"]
     assert [rule["whenUnsatisfiable"] for rule in spread] == ["DoNotSchedule", "ScheduleAnyway"]
 

@@ -87,7 +87,7 @@ def test_systemd_does_not_restart_a_removed_node(tmp_path):
             f'node_id = {node}\ndata_dir = "{tmp_path}/{node}"\n{join}\n'
             f'[listen]\napi = "{host}:7233"\npeer = "{host}:7234"\n'
         )
-        nodes.append(subprocess.Popen([EVERSTEP, "server", "--config", config]))
+        nodes.append(subprocess.Popen([EVERSTEP, "server", "--init", "--config", config]))
         return nodes[-1]
 
     nodes, code = [], int(service()["RestartPreventExitStatus"])
@@ -99,7 +99,8 @@ def test_systemd_does_not_restart_a_removed_node(tmp_path):
         assert second.wait(60) == code
         assert start(2).wait(60) == code
         shutil.rmtree(tmp_path / "2")
-        assert start(2).wait(60) == code
+        start(2)
+        run(EVERSTEP, "cluster", "join", "102", "--address", f"{NETWORK}.1:7234", "--timeout", "60")
         assert start(1).wait(60) == 1, "other failures, like a port in use, lead to a restart"
     finally:
         for node in nodes:

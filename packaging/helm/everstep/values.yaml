@@ -21,6 +21,9 @@ tls:
   # true: only port 9233 has metrics, with TLS like the API. false: port 9234 has them too, without TLS, for the pods' annotations.
   metrics: false
 
+# Do without `tls.secret`. Every pod that reaches this cluster may then use and administer it.
+insecure: false
+
 # Further settings, as TOML: keys such as data_shards, and tables such as [auth] and [backup].
 config: ""
 
@@ -46,5 +49,3 @@ restore: { storage: "", to: "", cluster: "", frozen: false, standby: false, cont
 
 # Longest time for which a terminating pod goes on serving, because a shard would lose its quorum without it.
 quorumWaitSeconds: 86400
-# Upgrade from the chart 0.2.0 although a pod is not ready. Calls may wait while each of the others restarts.
-upgradeWithUnreadyPods: false

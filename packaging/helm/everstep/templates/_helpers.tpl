@@ -1,4 +1,4 @@
-{{/* Values that are newer than 0.2.0 are absent after `helm upgrade --reuse-values`, so the templates repeat their defaults. */}}
+{{/* Values that an earlier chart has lacked are absent after `helm upgrade --reuse-values`, so the templates repeat their defaults. */}}
 
 {{- define "everstep.labels" -}}
 app.kubernetes.io/name: everstep
@@ -11,6 +11,10 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 
 {{- define "everstep.listen" -}}
 {{ ternary "[::]" "0.0.0.0" (.Values.ipv6 | default false) }}
+{{- end }}
+
+{{- define "everstep.locations" -}}
+{{ range .Values.locations }}{{ . }},{{ end }}
 {{- end }}
 
 {{/* The tables of the configuration, which are the same for all nodes. */}}
@@ -41,7 +45,12 @@ ca = "/etc/everstep/tls/ca.crt"
 {{/* What the pods of the nodes and of the init Job have in common. */}}
 {{- define "everstep.pod" -}}
 automountServiceAccountToken: false
-securityContext: { runAsNonRoot: true, runAsUser: 65532, runAsGroup: 65532, fsGroup: 65532 }
+securityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  seccompProfile: { type: RuntimeDefault }
 {{- with .Values.serviceAccountName }}
 serviceAccountName: {{ . | quote }}
 {{- end }}

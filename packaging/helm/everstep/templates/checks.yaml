@@ -4,6 +4,17 @@
 {{- fail "image.tag: this chart needs Everstep 0.3.0 or later; `helm rollback` returns to an earlier version" }}
 {{- end }}
 
+{{- /* The nodes refuse open ports too, but only after a rollout has begun. `helm template` alone knows no kinds, and deploys nothing. */}}
+{{- if and (not .Values.insecure) (.Capabilities.APIVersions.Has "apps/v1/StatefulSet") }}
+{{- $config := .Values.config | default "" }}
+{{- if and (not .Values.tls.secret) (not (contains "peer_tls" $config)) }}
+{{- fail "tls.secret: without certificates, every pod could use and administer this cluster. Name a secret, or set insecure=true" }}
+{{- end }}
+{{- if and (not .Values.tls.clientCertificates) (not (contains "required" $config)) }}
+{{- fail "tls.clientCertificates: without them, every pod could use this cluster. Add `[auth] required = true` to config, or set insecure=true" }}
+{{- end }}
+{{- end }}
+
 {{- if and .Values.locations (lt (len .Values.locations) (int .Values.nodes)) }}
 {{- fail "locations: must name one for each pod" }}
 {{- end }}
@@ -23,14 +34,10 @@
 {{- end }}
 
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
-{{- $waitsForQuorum := has "--managed" (first .spec.template.spec.containers).args }}
 {{- range $index := until (int .spec.replicas) }}
 {{- $ready := include "everstep.isReady" (dict "release" $.Release "index" $index) }}
 {{- if and $ready (ge $index (int $.Values.nodes)) }}
 {{- fail (printf "nodes: %s-%d is still a member: remove its node with `everstep cluster remove` first" $name $index) }}
-{{- end }}
-{{- if and (not $ready) (not $waitsForQuorum) (not $.Values.upgradeWithUnreadyPods) }}
-{{- fail (printf "%s-%d is not ready, and pods of 0.2.0 stop even if that costs the quorum: bring it back, or accept a pause with upgradeWithUnreadyPods=true" $name $index) }}
 {{- end }}
 {{- end }}
 {{- end }}

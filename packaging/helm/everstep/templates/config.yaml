@@ -7,6 +7,7 @@ metadata:
   labels: {{- include "everstep.labels" . | nindent 4 }}
   annotations:
     checksum/restore: {{ include "everstep.restore" . | sha256sum }}
+    locations: {{ include "everstep.locations" . | quote }}
 data:
 {{- range $index := until (int .Values.nodes) }}
   {{ $name }}-{{ $index }}.toml: |

@@ -5,7 +5,15 @@
 {{- $_ := set $annotations "prometheus.io/scheme" "https" }}
 {{- end }}
 {{- /* Without the list of nodes, so that a change of their number restarts no pod. */}}
-{{- $_ := set $annotations "checksum/config" (print .Values.clusterId (include "everstep.settings" .) (join "," (.Values.locations | default list)) | sha256sum) }}
+{{- $_ := set $annotations "checksum/config" (print .Values.clusterId (include "everstep.settings" .) | sha256sum) }}
+{{- /* Likewise, only another location of an existing pod restarts them. */}}
+{{- $locations := include "everstep.locations" . }}
+{{- $before := dig "metadata" "annotations" "locations" "" (lookup "v1" "ConfigMap" .Release.Namespace .Release.Name) }}
+{{- if and $before $locations (or (hasPrefix $before $locations) (hasPrefix $locations $before)) }}
+{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}
+{{- $locations = dig "spec" "template" "metadata" "annotations" "locations" $locations $running }}
+{{- end }}
+{{- $_ := set $annotations "locations" $locations }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -64,6 +72,15 @@ spec:
             # Kubernetes 1.35 and later copy these labels from the machine to the pod.
             - { name: EVERSTEP_REGION, valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/region']" } } }
             - { name: EVERSTEP_ZONE, valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } } }
+            {{- if .Values.tls.secret }}
+            # For the commands that an operator runs in the pod.
+            - { name: EVERSTEP_TLS_CA, value: /etc/everstep/tls/ca.crt }
+            - { name: EVERSTEP_TLS_CERT, value: /etc/everstep/tls/tls.crt }
+            - { name: EVERSTEP_TLS_KEY, value: /etc/everstep/tls/tls.key }
+            {{- end }}
+            {{- if .Values.insecure }}
+            - { name: EVERSTEP_INSECURE, value: "true" }
+            {{- end }}
             {{- with .Values.env }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
