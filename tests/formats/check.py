@@ -34,7 +34,7 @@ HERE = Path(__file__).parent
 CLOCK_SHIM = HERE.parent / "jepsen" / "clock" / "shim.c"
 CITY = SearchAttributeKey.for_keyword("City")
 QUERIES = ["", "ExecutionStatus = 'Running'", "ExecutionStatus = 'Failed'", "City = 'Wien'", "WorkflowId = 'order-3'"]
-RELEASED_FORMATS = (1, 2, 3)
+RELEASED_FORMATS = (1, 2, 3, 4)
 CLOSED = 12
 OPEN = 4
 # One of the orders that would stay open is refused.
@@ -163,7 +163,32 @@ async def check(program: str, archive: Path) -> list[str]:
             compared = sum(map(bool, expected["histories"].values()))
             if compared != CLOSED + OPEN:
                 wrong.append(f"{compared} histories were compared instead of {CLOSED + OPEN}")
-            return wrong + await finish(client)
+            wrong += await finish(client)
+            if archive.name == f"format-{RELEASED_FORMATS[-1]}.tar.xz":
+                wrong += hold_switch(program, Path(folder))
+            return wrong
+
+
+def hold_switch(program: str, folder: Path) -> list[str]:
+    """Lets the hour before the format switch pass while the switch is held, and then releases it."""
+    admin = ["--address", json.loads((folder / "data/dev.json").read_text())["nodes"][0]["peer"]]
+
+    def has_switched(within: float) -> bool:
+        deadline, command = time.monotonic() + within, [program, "cluster", "status", "--json", *admin]
+        while json.loads(subprocess.check_output(command))["format"] == RELEASED_FORMATS[-1]:
+            if time.monotonic() > deadline:
+                return False
+            time.sleep(0.5)
+        return True
+
+    subprocess.check_output([program, "config", "set", "features.format_switch", "false", *admin])
+    (folder / "later").write_text(str(int((folder / "clock").read_text()) + 7200 * 10**9))
+    (folder / "later").replace(folder / "clock")
+    # A node follows a jump of its clock after three seconds.
+    if has_switched(within=7):
+        return ["the format has switched although that was held"]
+    subprocess.check_output([program, "config", "unset", "features.format_switch", *admin])
+    return [] if has_switched(within=30) else ["the format does not switch"]
 
 
 def main() -> None:

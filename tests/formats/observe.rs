@@ -28,6 +28,8 @@ struct Observed {
     rows: BTreeMap<Vec<u8>, Vec<u8>>,
     /// Changes since the previous reading, by the index of the last applied entry.
     moments: BTreeMap<u64, Vec<Change>>,
+    /// The log at the latest reading, because a node deletes that of a shard which it has split.
+    log: BTreeMap<u64, Option<Vec<u8>>>,
 }
 
 fn main() -> Result<()> {
@@ -44,7 +46,9 @@ fn main() -> Result<()> {
     }
     let mut recording = Recording::default();
     for (number, mut observed) in shards {
-        observed.read(data, number)?;
+        if data.join(format!("state/{number}/LIVE")).exists() {
+            observed.read(data, number)?;
+        }
         recording.shards.push(observed.with_log(data, number).with_context(|| format!("shard {number}"))?);
     }
     Ok(fs_err::write(output, recording.encode_to_vec())?)
@@ -65,6 +69,7 @@ impl Observed {
         if self.moments.last_key_value().is_some_and(|(last, _)| *last >= applied) {
             return Ok(());
         }
+        self.log.append(&mut read_log(data, shard)?);
         let mut rows = BTreeMap::new();
         for row in store.iterator(IteratorMode::Start) {
             let (key, value) = row?;
@@ -84,7 +89,8 @@ impl Observed {
     /// Groups the log's entries by the readings that they lie between. Entries after the last reading may be
     /// uncommitted and are left out.
     fn with_log(mut self, data: &Path, number: u32) -> Result<Shard> {
-        let mut log = read_log(data, number)?;
+        let mut log = self.log;
+        log.append(&mut read_log(data, number)?);
         let mut shard = Shard { number, ..Default::default() };
         let mut next = 0;
         if !log.contains_key(&0) {
@@ -97,7 +103,11 @@ impl Observed {
                 let proposal = log.remove(&index).with_context(|| format!("the log lacks entry {index}"))?;
                 entries.extend(proposal.map(|proposal| Entry { index, proposal }));
             }
-            shard.stretches.push(Stretch { entries, changes });
+            // The child of a split first deletes its sibling's rows, without a log entry.
+            match entries.is_empty() && shard.stretches.is_empty() && !shard.initial_rows.is_empty() {
+                true => shard.initial_rows.extend(changes),
+                false => shard.stretches.push(Stretch { entries, changes }),
+            }
             next = applied + 1;
         }
         Ok(shard)

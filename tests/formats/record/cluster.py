@@ -66,7 +66,7 @@ class Cluster:
     def start(self, *nodes: int, panics: str = "") -> None:
         for node in nodes:
             clock = {"LD_PRELOAD": str(self.folder / "clock.so"), "JEP_CLOCK": str(self.folder / f"clock-{node}")}
-            environment = {**os.environ, **clock, "EVERSTEP_PLANTED_PANICS": panics}
+            environment = {**os.environ, **clock, "EVERSTEP_PLANTED_PANICS": panics, "EVERSTEP_INIT": "true"}
             command = [self.program, "server", "--config", self.config(node)]
             with (self.folder / f"{node}.log").open("ab") as log:
                 self.processes[node] = subprocess.Popen(command, stdout=log, stderr=log, env=environment)
@@ -98,11 +98,11 @@ class Cluster:
         """Sets the clock of node 1, which must be stopped, to an ISO time."""
         self.set_clock_ahead(1, datetime.strptime(moment, "%Y-%m-%dT%H:%M:%S%z").timestamp() - time.time())
 
-    def run(self, *arguments: str) -> str:
+    def run(self, *arguments: str, may_fail: bool = False) -> str:
         """Runs a command of the program and returns its output."""
         command = [self.program, *arguments]
         done = subprocess.run(command, check=False, capture_output=True, text=True, timeout=180)
-        if done.returncode != 0:
+        if done.returncode != 0 and not may_fail:
             raise RuntimeError(f"{command} fails:\n{done.stdout}{done.stderr}")
         time.sleep(FLUSH_SECONDS)
         return done.stdout

@@ -33,13 +33,19 @@ def fill(s):
     batch_done(s)
     idle = {"task_queue": {"name": s.id("idle")}}
     for name in ("kept", "deleted"):
-        yearly = make(s, {"cron_string": ["@yearly"]}, workflow_id=s.id(f"of-{name}"), **idle)
-        assert create(s, yearly, name, initial_patch={"trigger_immediately": {}}).ok
+        keep_schedule(s, name)
         assert start_activity(s, name, **idle).ok
     deployment.worker(s, "b1", queue="pinned")
     deployment.current(s, "b1")
     s.start("pinned", queue="pinned")
     deployment.turn(s, "b1", schedule_activity(s, queue="pinned"), queue="pinned")
+
+
+def keep_schedule(s, name):
+    """Leaves a schedule that has started one workflow, and is not due again for a year."""
+    idle = {"task_queue": {"name": s.id("idle")}}
+    yearly = make(s, {"cron_string": ["@yearly"]}, workflow_id=s.id(f"of-{name}"), **idle)
+    assert create(s, yearly, name, initial_patch={"trigger_immediately": {}}).ok
 
 
 def call_endpoint(s, reply):

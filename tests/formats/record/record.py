@@ -11,6 +11,7 @@ ROOT = HERE.parents[2]
 sys.path += [str(path) for path in (HERE / "scenarios", ROOT / "tests/golden", ROOT / "tests/golden/scenarios")]
 sys.path.append(str(ROOT / "scripts"))
 
+import additions_4
 import failures
 import moves
 import outages
@@ -242,6 +243,7 @@ def migration(cluster: Cluster, release: argparse.Namespace) -> None:
         races.close_family(session(target(cluster.api[1]), "family", 20))
         s = session(target(cluster.api[1], "leaving"), "leaving", 20)
         races.open_family(s)
+        moves.keep_schedule(s, "leaving")
         moves.export(cluster, other, "finish", namespace=s.namespace)
         moves.export(cluster, other, "undo", "--force", "--yes", namespace=s.namespace)
         races.close_family(s)
@@ -265,10 +267,39 @@ def takeover(cluster: Cluster, release: argparse.Namespace) -> None:
         races.open_family(session(target(primary.api[1]), "family", 20))
         time.sleep(5)
     away = storage.rename(cluster.folder / "away")
-    cluster.operate("standby", "promote", "--force", "--yes", *["--fenced"] * (release.format >= 4))
+    cluster.operate("standby", "promote", "--force", "--yes", *["--fenced", "--ignore-storage"] * (release.format >= 4))
     away.rename(storage)
     races.close_family(session(target(cluster.api[1]), "family", 20))
     time.sleep(10)
+
+
+def settings(cluster: Cluster, release: argparse.Namespace) -> None:
+    """Live settings, and concurrency limits."""
+    cluster.found(1)
+    server = target(cluster.api[1])
+    additions_4.change_settings(cluster, session(server, "settings", 20))
+    additions_4.wait_for_places(cluster, session(server, "places", 30))
+
+
+def archive(cluster: Cluster, release: argparse.Namespace) -> None:
+    """Runs that are archived, outlast their retention there, and are pruned."""
+    storage = cluster.folder / "archive"
+    cluster.found(1, f'archive = {{ storage = "{storage}", delay = "10s" }}')
+    s = session(target(cluster.api[1]), "archived", 10)
+    additions_4.fill_archive(cluster, s, storage)
+    outages.pass_days(cluster, 4)
+    additions_4.empty_archive(cluster, s)
+
+
+def splits(cluster: Cluster, release: argparse.Namespace) -> None:
+    """Shards that are split while they have work of every kind."""
+    cluster.found(1)
+    server = target(cluster.api[1])
+    moves.fill(session(server, "family"))
+    for replicas in ("all", "voters"):
+        cluster.operate("cluster", "replicas", replicas)
+    cluster.operate("cluster", "shards", "5")
+    races.close_family(session(server, "family", 20))
 
 
 # Each recording with the first format that it applies to.
@@ -289,6 +320,9 @@ RECORDINGS = {
     migration: 3,
     standby: 3,
     takeover: 3,
+    settings: 4,
+    archive: 4,
+    splits: 4,
 }
 
 

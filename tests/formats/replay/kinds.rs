@@ -53,6 +53,7 @@ const ADDED: &[(&str, &[&str])] = &[
             "set_replicas",
         ],
     ),
+    ("0.5.0", &["policy"]),
 ];
 
 /// Kinds that no release writes to a log.

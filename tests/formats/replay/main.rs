@@ -29,6 +29,11 @@ fn logs_of_0_3_0_give_the_same_rows() {
     replay_release("0.3.0", 16, 380_873_347_001_902);
 }
 
+#[test]
+fn logs_of_0_4_0_give_the_same_rows() {
+    replay_release("0.4.0", 19, 0);
+}
+
 #[derive(Default)]
 struct Seen {
     /// The kinds of the accepted ops.
