@@ -113,11 +113,11 @@ class Shop:
     async def count(self):
         return (await (await self.client()).count_workflows()).count
 
-    async def await_retention(self):
-        async def is_empty():
-            return await self.count() == 0
+    async def await_retention(self, left=0):
+        async def has_deleted_the_rest():
+            return await self.count() == left
 
-        await eventually(is_empty)
+        await eventually(has_deleted_the_rest)
 
     def kill_owner_of(self, port, server_port):
         """Kills the node that has connected two ports. Connections to other servers can come from the same port."""

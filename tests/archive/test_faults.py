@@ -23,12 +23,13 @@ def uploads_held(bucket):
         is_over.set()
 
 
-async def check(shop, bucket, histories):
-    await shop.await_retention()
+async def check(shop, bucket, histories, spared=()):
+    """Retention has deleted all runs but the spared ones, and the archive has them all."""
+    await shop.await_retention(len(spared))
     client = await shop.client()
     for ids, before in histories.items():
         asked = len(bucket.requests)
-        assert await history(client, ids, archived=True) == before
+        assert await history(client, ids, archived=ids not in spared) == before
         assert len([it for it in bucket.requests[asked:] if it.path.endswith(".runs")]) <= 2
     rows = bucket.query(f"SELECT workflow_id, run_id FROM '{ROOT}/everstep/**/*.parquet'")
     assert {(row["workflow_id"], row["run_id"]) for row in rows} == set(histories)
@@ -94,12 +95,12 @@ async def until_the_disaster(shop, bucket, key):
     histories |= await survive_a_kill(shop, bucket, range(30, 40), "after", ".parquet")
     histories |= await survive_a_split_on_a_slow_bucket(shop, bucket)
     with uploads_held(bucket):
-        histories |= await shop.place(range(60, 70))
+        histories |= (waiting := await shop.place(range(60, 70)))
         moment = datetime.now(UTC).isoformat()
     rows = await check(shop, bucket, histories)
     assert rows > len(histories), "the last kill has repeated an upload"
     run(f"everstep backup create --storage {ROOT}/backup --key-file {key} --address {shop.peer}", bucket)
-    return histories, moment, rows
+    return histories, waiting, moment, rows
 
 
 def test_every_closed_run_is_archived_whole_and_encrypted(tmp_path, bucket):
@@ -107,7 +108,7 @@ def test_every_closed_run_is_archived_whole_and_encrypted(tmp_path, bucket):
     run(f"everstep encryption new-key {key}")
     flags = f"{ORDERS} --nodes 3 --shards 2 --archive {ROOT}/everstep --backup {ROOT}/backup --key-file {key}"
     with Shop(tmp_path / "first").dev(bucket, flags) as shop:
-        histories, moment, rows = asyncio.run(until_the_disaster(shop, bucket, key))
+        histories, waiting, moment, rows = asyncio.run(until_the_disaster(shop, bucket, key))
 
     config.write_text(
         f'data_dir = "{tmp_path}/data"\nlisten = {{ api = "{restored.address}", peer = "{restored.peer}" }}\n'
@@ -117,7 +118,9 @@ def test_every_closed_run_is_archived_whole_and_encrypted(tmp_path, bucket):
     assert "For a rehearsal" in run(restore, bucket, code=1)
     run(f"{restore} --continue-archive", bucket)
     with serving(["server", "--config", config], restored.folder, bucket, "serving"):
-        assert asyncio.run(check(restored, bucket, histories)) == rows + 10
+        # For an hour after a restore, retention spares the runs that had closed before it.
+        restored.run("everstep archive flush --namespace orders")
+        assert asyncio.run(check(restored, bucket, histories, spared=waiting)) == rows + 10
 
     objects = {name: bucket.call("GET", f"/{name}") for name in bucket.sizes("")}
     assert sum(name.endswith(".runs") for name in objects) > 5 and any(name.startswith("backup/") for name in objects)

@@ -31,7 +31,7 @@ fn logs_of_0_3_0_give_the_same_rows() {
 
 #[test]
 fn logs_of_0_4_0_give_the_same_rows() {
-    replay_release("0.4.0", 19, 0);
+    replay_release("0.4.0", 19, 397_985_098_873_508);
 }
 
 #[derive(Default)]
