@@ -53,12 +53,9 @@ impl fmt::Display for Problem {
                 "{CLUSTER} names more data shards than the {recorded} in {PROGRESS}, so one of the files is wrong"
             ),
             Self::NoSnapshot { shard } => write!(f, "shard {shard} has no snapshot"),
-            Self::NoSnapshotAfterGap => {
-                write!(
-                    f,
-                    "a snapshot after the last gap is missing or has yet to be copied, so later changes cannot be restored"
-                )
-            }
+            Self::NoSnapshotAfterGap => f.write_str(
+                "a snapshot after the last gap is missing or has yet to be copied, so later changes cannot be restored",
+            ),
             Self::LostManifest { shard, snapshot } => {
                 let record = in_cluster(*shard, &snapshot.expected_path());
                 write!(f, "{shard}/{} is damaged or missing; {record} names it", snapshot.path())
@@ -72,11 +69,8 @@ impl fmt::Display for Problem {
             Self::Damaged { shard, path } => write!(f, "{shard}/{path} is damaged"),
             Self::ShardAhead(lead) => write!(f, "{lead}"),
             Self::MissingMoments(TimeRange { from, until }) if from == until => {
-                write!(
-                    f,
-                    "the one-off backup of {} cannot be restored; `prune` gives it up once it is old enough",
-                    format_time(*from)
-                )
+                let time = format_time(*from);
+                write!(f, "the one-off backup of {time} cannot be restored; `prune` gives it up once it is old enough")
             }
             Self::MissingMoments(TimeRange { from, until }) => {
                 write!(f, "the moments from {} to {} cannot be restored", format_time(*from), format_time(*until))

@@ -155,14 +155,7 @@ impl Node {
         warn_about_data_shards(&config, &backend.router);
 
         namespaces.open();
-        backend.homes.follow(&backend.tasks, &backend.matching);
-        backend
-            .tasks
-            .spawn("stand-ins", backend.homes.clone().stand_in(backend.server.alarms(), backend.matching.clone()));
-        backend.tasks.spawn("balance", balance(backend.server.clone()));
-        if config.listen.metrics.is_some() {
-            backend.tasks.spawn("backlogs", report_backlogs(backend.router.clone(), backend.matching.clone()));
-        }
+        spawn_serving_tasks(&config, &backend);
         serving.send_replace(true);
         let format = backend.router.directory.format().number();
         tracing::info!(node = config.node_id, api = %api_address, format, "serving");
@@ -216,6 +209,16 @@ impl Node {
             storage::blocking::spawn(move || traces.stop(STOP_TIMEOUT)).await.ok();
         }
         tracing::info!("stopped");
+    }
+}
+
+/// Starts the background tasks that only a node that serves needs.
+fn spawn_serving_tasks(config: &Config, Backend { tasks, homes, matching, server, router, .. }: &Backend) {
+    homes.follow(tasks, matching);
+    tasks.spawn("stand-ins", homes.clone().stand_in(server.alarms(), matching.clone()));
+    tasks.spawn("balance", balance(server.clone()));
+    if config.listen.metrics.is_some() {
+        tasks.spawn("backlogs", report_backlogs(router.clone(), matching.clone()));
     }
 }
 
