@@ -280,7 +280,10 @@ def test_both_continuous_backups_have_a_hand_over_when_finish_ends(tmp_path):
         assert source.restore("restored", kept[0])["exported_later"] == []
         target.restore("restored", kept[1])
         target.cli("workflow signal -n n --workflow-id open --name paid")
-        assert run(source, target, "n", "verify")["counts"]["equal_runs"] == 1
+        # A restore resyncs, and `verify` doubts every resync since the hand-over.
+        verified = run(source, target, "n", "verify", code=1)
+        assert verified["counts"]["equal_runs"] == 1
+        assert [(it["kind"], it["uncertain"]) for it in verified["problems"]] == [("namespace", True)]
 
 
 def test_a_resync_leaves_format_3_only_for_an_imported_namespace(tmp_path):
@@ -296,4 +299,4 @@ def test_a_resync_leaves_format_3_only_for_an_imported_namespace(tmp_path):
         asyncio.run(Commands(source, target, "n").run("export finish"))
         assert target.status()["format"] == 3
         target.resync()
-        assert target.status()["format"] == 4
+        assert target.status()["format"] == 5
