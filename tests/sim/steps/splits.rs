@@ -23,8 +23,8 @@ pub fn split_a_copy(world: &mut World, random: &mut Random) -> Checked {
     world.call(random, SYSTEM, Kind::ChangeShards(ChangeShards { step, ..Default::default() }))?;
 
     let mut rows = world.shards[parent.shard as usize].kv.clone();
-    let proposal =
-        |kind| Proposal { op: Some(Op { kind: Some(kind) }), format: Format::NEWEST.number(), ..Default::default() };
+    let format = world.format().max(Format::V4);
+    let proposal = |kind| Proposal { op: Some(Op { kind: Some(kind) }), format: format.number(), ..Default::default() };
     for kind in [
         Kind::AssignSlots(AssignSlots { first_slot: parent.first_slot, last_slot: parent.last_slot }),
         Kind::RetireShard(split),
@@ -34,7 +34,7 @@ pub fn split_a_copy(world: &mut World, random: &mut Random) -> Checked {
     if sound(split::retirement(&rows))?.is_none() {
         return Ok(());
     }
-    world.coverage.accepted(OpName::RetireShard, Format::NEWEST, Some(StepKind::Split));
+    world.coverage.accepted(OpName::RetireShard, format, Some(StepKind::Split));
     let frozen = rows.clone();
     let is_refused = sound(apply_to(&mut rows, &proposal(Kind::Resync(Default::default()))))?.answer.moved;
     require(is_refused && rows == frozen, "splits", || "a retired shard has changed".into())?;
