@@ -62,6 +62,13 @@ impl Inspect for Inspector {
         Ok(inspect::trend(&self.frontend, &self.backlogs, Call::new(request)).await?)
     }
 
+    async fn configured_queues(
+        &self,
+        request: Request<service::DescribeTaskQueueRequest>,
+    ) -> Result<Vec<String>, Status> {
+        Ok(inspect::configured_queues(&self.frontend, Call::new(request)).await?)
+    }
+
     async fn batch_job(
         &self,
         request: Request<service::DescribeBatchOperationRequest>,

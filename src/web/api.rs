@@ -210,7 +210,6 @@ calls! { workflows, WORKFLOWS, workflow {
     set_worker_deployment_current_version(SetWorkerDeploymentCurrentVersionRequest) -> SetWorkerDeploymentCurrentVersionResponse;
     set_worker_deployment_ramping_version(SetWorkerDeploymentRampingVersionRequest) -> SetWorkerDeploymentRampingVersionResponse;
     signal_workflow_execution(SignalWorkflowExecutionRequest) -> SignalWorkflowExecutionResponse;
-    start_batch_operation(StartBatchOperationRequest) -> StartBatchOperationResponse;
     start_workflow_execution(StartWorkflowExecutionRequest) -> StartWorkflowExecutionResponse;
     stop_batch_operation(StopBatchOperationRequest) -> StopBatchOperationResponse;
     terminate_activity_execution(TerminateActivityExecutionRequest) -> TerminateActivityExecutionResponse;

@@ -78,7 +78,8 @@ impl<'s> Frame<'s> {
     fn around(&self, response: Response) -> Response {
         let Some(page) = response.extensions().get::<Page>() else { return response };
         let markup = if page.is_fragment { page.body.clone() } else { self.document(page) };
-        let mut text = visible(&markup.into_string());
+        // After Back, a browser would restore ticks and choices by their position, in a list that has changed meanwhile.
+        let mut text = visible(&markup.into_string()).replace("<form ", r#"<form autocomplete="off" "#);
         if !is_from_script(&self.request) {
             text = with_request_ids(&text);
         }

@@ -35,6 +35,12 @@ pub trait Inspect: Send + Sync {
 
     async fn trend(&self, request: Request<service::CountWorkflowExecutionsRequest>) -> Result<Trend, Status>;
 
+    /// Returns the names of the task queues that have limits or other settings.
+    async fn configured_queues(
+        &self,
+        request: Request<service::DescribeTaskQueueRequest>,
+    ) -> Result<Vec<String>, Status>;
+
     /// Returns a batch operation's job, and the request that started it.
     async fn batch_job(
         &self,
@@ -70,6 +76,11 @@ impl Default for Caches {
 impl Api {
     pub(super) async fn pending(&self, request: service::DescribeWorkflowExecutionRequest) -> Result<Pending, Status> {
         self.services.inspect.pending(self.workflow_request(request)?).await
+    }
+
+    pub(super) async fn configured_queues(&self, namespace: &str) -> Result<Vec<String>, Status> {
+        let request = service::DescribeTaskQueueRequest { namespace: namespace.into(), ..Default::default() };
+        self.services.inspect.configured_queues(self.workflow_request(request)?).await
     }
 
     pub(super) async fn batch_job(

@@ -44,6 +44,7 @@ pub(super) fn pages(file_bytes_max: usize) -> Router<Login> {
         .route("/deployments/{deployment}", get(deployments::one).post(deployments::change))
         .route("/settings", get(settings::page).post(settings::change))
         .route("/settings/live", get(live_settings::of_namespace))
+        .route("/settings/archival", post(settings::switch_archival))
         .route("/settings/attributes", post(settings::change_attributes));
     Router::new()
         .route("/", get(namespaces::page))

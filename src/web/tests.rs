@@ -262,6 +262,10 @@ impl Inspect for Hostile {
         Ok(Trend::until(everstep_base::clock::now()))
     }
 
+    async fn configured_queues(&self, _: Call<DescribeTaskQueueRequest>) -> Result<Vec<String>, Status> {
+        Ok(vec![HOSTILE.into()])
+    }
+
     async fn batch_job(
         &self,
         _: Call<DescribeBatchOperationRequest>,

@@ -20,7 +20,9 @@ from temporalio.api.workflowservice.v1 import (
     DeleteWorkflowExecutionRequest,
     DescribeNamespaceRequest,
     PauseWorkflowExecutionRequest,
+    PollWorkflowTaskQueueRequest,
     RegisterNamespaceRequest,
+    RespondWorkflowTaskCompletedRequest,
     UnpauseWorkflowExecutionRequest,
 )
 from temporalio.client import Schedule, ScheduleActionStartWorkflow, ScheduleSpec, ScheduleState
@@ -430,3 +432,32 @@ def test_only_a_shorter_retention_needs_a_confirmation(page, cluster):
     assert days() == 30
     page.get_by_role("button", name="Shorten the retention").click()
     wait_until(lambda: days() == 2)
+
+
+def test_back_leaves_no_tick_on_another_row(page, cluster):
+    name = new_id("ticked")
+    cluster.start(Order.run, False, f"{name}-old")
+    page.goto(f"{WORKFLOWS}?query={name}")
+    page.get_by_label(f"Select {name}-old").check()
+    page.get_by_role("link", name=f"{name}-old").click()
+    cluster.start(Order.run, False, f"{name}-new")
+    page.go_back()
+    expect(page.get_by_label(f"Select {name}-new")).not_to_be_checked()
+    page.get_by_label("Started within").select_option("1h")
+    page.wait_for_url("**within=1h**")
+    page.go_back()
+    expect(page.get_by_label("Started within")).to_have_value("")
+
+
+def test_a_workflow_that_recovers_while_the_dialog_is_open_is_left_alone(page, cluster):
+    queue = new_id("mended")
+    handle = cluster.start(Order.run, False, new_id("recovers"), queue=queue)
+    page.goto(f"{NAMESPACE}/attention")
+    page.locator(".group", has_text=queue).get_by_role("button", name="Terminate").click()
+    dialog(page).locator("[name=reason]").fill("stuck")
+    calls, worker = cluster.client.workflow_service, {"namespace": "default", "identity": "test"}
+    task = cluster.run(calls.poll_workflow_task_queue(PollWorkflowTaskQueueRequest(task_queue={"name": queue}, **worker)))
+    cluster.run(calls.respond_workflow_task_completed(RespondWorkflowTaskCompletedRequest(task_token=task.task_token, **worker)))
+    dialog(page).locator("button.main").click()
+    expect(dialog(page).get_by_role("alert")).to_contain_text("No workflow has this problem any more")
+    assert cluster.run(handle.describe()).status == Status.RUNNING

@@ -55,5 +55,5 @@ def test_a_version_is_ramped_made_current_and_rolled_back(page, cluster):
     # A form from a page that another change has outdated is refused.
     stale = {"action": "current", "build_id": "%3Cb%3Egreen", "token": "00"}
     answer = page.request.post(page.url, form=stale, headers={"Sec-Fetch-Site": "same-origin"})
-    assert "conflict token mismatch" in answer.text()
+    assert "somebody has changed this deployment" in answer.text()
     assert routing() == ("blue", "", 0)

@@ -1,7 +1,7 @@
 """Sets a concurrency limit on a queue's page, and finds the child that waits for its parent's place."""
 
 from playwright.sync_api import expect
-from steps import NAMESPACE, dialog, fill_and_send, link, new_id
+from steps import NAMESPACE, dialog, fill_and_send, link, new_id, open_dialog
 from temporalio.common import Priority
 
 QUEUE = f"{NAMESPACE}/task-queues/orders"
@@ -31,3 +31,22 @@ def test_a_child_that_waits_for_its_parent_is_named_until_the_limit_goes(page, c
     page.goto(link(f"{parent}-child"))
     expect(page.locator("#state")).to_contain_text("Its timer")
     cluster.run(handle.terminate())
+
+
+def test_editing_one_field_keeps_what_somebody_else_has_written_into_another(page):
+    queue = f"{NAMESPACE}/task-queues/{new_id('shared')}"
+    page.goto(queue)
+    fill_and_send(page, "Add a limit", per_key="5")
+    other = page.context.new_page()
+    for total, is_open in (("0", False), ("7", True)):
+        page.reload()
+        if is_open:
+            open_dialog(page, "Change")
+        other.goto(queue)
+        fill_and_send(other, "Change", total=total)
+        expect(page.get_by_text(f"Total: {total}.")).to_be_visible()
+        if not is_open:
+            open_dialog(page, "Change")
+        dialog(page).locator("[name=per_key]").fill(f"1{total}")
+        dialog(page).locator("button.main").click()
+        expect(page.get_by_text(f"Total: {total}. Per key: 1{total}.")).to_be_visible()

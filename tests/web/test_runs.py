@@ -36,6 +36,18 @@ def test_the_timeline_shows_the_failed_step_and_resets_to_before_it(page, cluste
     expect(page.get_by_role("link", name="the new run")).to_be_visible()
 
 
+def test_a_reset_of_many_goes_back_to_the_failed_step(page, cluster):
+    handle = cluster.start(Shipment.run, None, new_id("shipment"))
+    with pytest.raises(WorkflowFailureError):
+        cluster.run(handle.result())
+    page.goto(f"{WORKFLOWS}?query={handle.id}")
+    page.get_by_role("button", name="Reset").click()
+    dialog(page).locator("button.main").click()
+    expect_completed_batch(page, cluster)
+    page.goto(link(handle.id))
+    expect(page.locator(".step:not(.axis)")).to_contain_text(["Local", "Activity charge", "Reset", "Activity ship"])
+
+
 def test_a_workflow_that_waits_for_its_retry_names_the_failure(page, cluster):
     policy = RetryPolicy(initial_interval=timedelta(hours=1))
     handle = cluster.start(Shipment.run, None, new_id("retried"), retry_policy=policy)

@@ -86,6 +86,7 @@ const showDone = (form, {notice, to}, isRepeated) => {
   sessionStorage.setItem('last-done', Date.now());
   addNotice(notice + (isRepeated ? '<p class="soft">It was sent more than once, and has happened once.</p>' : ''), target.pathname);
   if (form.closest('.dialog')) finish(form.closest('.dialog'));
+  else if (form.matches('.inline')) form.reset();
   if (target.pathname + target.search !== location.pathname + location.search || !isLive()) return leave(target);
   document.querySelectorAll('[data-selection] :checked').forEach(box => { box.checked = false; });
   countSelected();

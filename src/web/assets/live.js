@@ -9,7 +9,9 @@ const RETRY = 2000;
 // an unintended click.
 const SHIFT_GUARD = 800;
 // Attributes that hold the state of the user's interaction. Live updates leave them alone.
-const CHOSEN = ['open', 'checked', 'selected', 'disabled', 'aria-busy'];
+const CHOSEN = ['open', 'disabled', 'aria-busy'];
+// Attributes that hold a field's content. They follow the server until the user edits the field.
+const CONTENT = ['value', 'checked', 'selected'];
 
 const main = document.getElementById('main');
 let pointer = [-1, -1];
@@ -19,18 +21,24 @@ let newest = 0;
 let lastPause = 1000;
 let prepare;
 
+const isEdited = field => field.options ? [...field.options].some(option => option.defaultSelected && !option.selected) :
+  field.type === 'checkbox' ? field.checked !== field.defaultChecked : field.value !== field.defaultValue;
+
 // Updates the children of `target` in place to match the children of `source`.
-export const morph = (target, source) => Idiomorph.morph(target, [...source.childNodes], {
-  morphStyle: 'innerHTML',
-  callbacks: {
-    beforeNodeMorphed: (old, fresh) => {
-      if (old.dataset?.keep === undefined) return true;
-      if (old.dataset.events) old.dataset.events = fresh.dataset.events;
-      return false;
+export const morph = (target, source) => {
+  const edited = new Set([...target.querySelectorAll('input, select, textarea')].filter(isEdited));
+  Idiomorph.morph(target, [...source.childNodes], {
+    morphStyle: 'innerHTML',
+    callbacks: {
+      beforeNodeMorphed: (old, fresh) => {
+        if (old.dataset?.keep === undefined) return true;
+        if (old.dataset.events) old.dataset.events = fresh.dataset.events;
+        return false;
+      },
+      beforeAttributeUpdated: (name, node) => !CHOSEN.includes(name) && !(CONTENT.includes(name) && edited.has(node.closest('select') ?? node)),
     },
-    beforeAttributeUpdated: (name, node) => !CHOSEN.includes(name) && (name !== 'value' || node.matches('[type=hidden], [type=checkbox], button, progress')),
-  },
-});
+  });
+};
 
 const buttonAtPointer = () => document.elementFromPoint(...pointer)?.closest('main form button');
 

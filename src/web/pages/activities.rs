@@ -15,7 +15,7 @@ use statemachine::quarantine::SubjectKind;
 
 use super::error::ErrorPage;
 use super::forms::{drastic, hidden, reason_field};
-use super::parts::{PAGE_SIZE, PageOf, copyable, detail, heading, label, older, taken, task_queue_link, time};
+use super::parts::{PAGE_SIZE, PageOf, copyable, detail, heading, label, next_page, taken, task_queue_link, time};
 use super::task_queues::current_workers;
 use crate::User;
 use crate::format::pascal;
@@ -49,7 +49,7 @@ pub(crate) async fn list(
                 tbody { @for activity in &answer.executions { (row(&namespace, activity)) } }
             } }
         }
-        (older(&Tab::Activities.link(&namespace), &answer.next_page_token))
+        (next_page(&Tab::Activities.link(&namespace), &answer.next_page_token))
     };
     Ok(Page::of(&namespace, Tab::Activities, "Activities", body).live())
 }

@@ -4,16 +4,19 @@ use axum::Extension;
 use axum::extract::{Path, Query};
 use axum::response::Response;
 use maud::{Markup, html};
+use proto::everstep::batch::v1::Job;
 use proto::temporal::api::enums::v1::{BatchOperationState as JobState, BatchOperationType};
 use proto::temporal::api::workflowservice::v1::{
     DescribeBatchOperationRequest, ListBatchOperationsRequest, StartBatchOperationRequest, StopBatchOperationRequest,
 };
+use statemachine::batch::type_of;
 use statemachine::quarantine::SubjectKind;
 
+use super::activities::activity_link;
 use super::error::ErrorPage;
 use super::forms::{action, id_of, reason_field};
 use super::parts::{
-    PAGE_SIZE, PageOf, copyable, detail, heading, label, older, taken, time, workflow_link, workflows_link,
+    PAGE_SIZE, PageOf, copyable, detail, heading, label, next_page, taken, time, workflow_link, workflows_link,
 };
 use crate::User;
 use crate::format::pascal;
@@ -54,7 +57,7 @@ pub(crate) async fn list(
                 } }
             } }
         }
-        (older(&Tab::Batches.link(&namespace), &answer.next_page_token))
+        (next_page(&Tab::Batches.link(&namespace), &answer.next_page_token))
     };
     Ok(Page::of(&namespace, Tab::Batches, "Batch operations", body).live())
 }
@@ -73,6 +76,30 @@ fn state_label(state: JobState) -> Markup {
     label(colour, pascal(state.as_str_name(), "BATCH_OPERATION_STATE_"))
 }
 
+fn outcome_label(job: &Job) -> Markup {
+    match job.state() {
+        JobState::Completed if job.failed > 0 && job.done == 0 => label("red", "All failed"),
+        JobState::Completed if job.failed > 0 => label("orange", format!("Completed, {} failed", job.failed)),
+        JobState::Failed if !job.stop_call.is_empty() => label("orange", "Stopped"),
+        state => state_label(state),
+    }
+}
+
+fn failures(namespace: &str, job: &Job, request: &StartBatchOperationRequest) -> Markup {
+    use BatchOperationType::{CancelActivity, DeleteActivity, TerminateActivity};
+    let link = match type_of(request.operation.as_ref()) {
+        CancelActivity | TerminateActivity | DeleteActivity => activity_link,
+        _ => workflow_link,
+    };
+    html! { @if !job.failures.is_empty() {
+        h2 { @if job.failed > job.failures.len() as i64 { "The latest " (job.failures.len()) " failures" } @else { "Failures" } }
+        table #failures.stacked { tbody { @for failure in job.failures.iter().rev() { tr {
+            td.id { a href=(link(namespace, &failure.workflow_id, &failure.run_id)) { (failure.workflow_id) } }
+            td.id.red { (failure.message) }
+        } } } }
+    } }
+}
+
 pub(crate) async fn one(
     Extension(api): User,
     Path((namespace, job)): Path<(String, String)>,
@@ -82,9 +109,9 @@ pub(crate) async fn one(
         tokio::try_join!(api.describe_batch_operation(request.clone()), api.batch_job(request))?;
     let quarantined = quarantine::note(&api, SubjectKind::Batch, &namespace, &job).await?;
     let (total, ended) =
-        (answer.total_operation_count, answer.complete_operation_count + answer.failure_operation_count);
+        (answer.total_operation_count.max(row.beginning.unwrap_or_default().total), row.done + row.failed);
     let body = html! {
-        (heading(html! { (state_label(answer.state())) " " (copyable(&job)) }, html! {
+        (heading(html! { (outcome_label(&row)) " " (copyable(&job)) }, html! {
             @if answer.state() == JobState::Running && api.may("StopBatchOperation", &namespace) {
                 (action("stop", "Stop", &batch_link(&namespace, &job), reason_field()))
             }
@@ -102,9 +129,15 @@ pub(crate) async fn one(
             (detail("Started", time(answer.start_time.as_ref())))
             (detail("Ended", time(answer.close_time.as_ref())))
             (detail("Total", total))
-            (detail("Done", answer.complete_operation_count))
-            (detail("Failed", answer.failure_operation_count))
+            (detail("Done", row.done))
+            (detail("Failed", row.failed))
+            @match row.state() {
+                JobState::Failed => (detail("Never reached", total - ended)),
+                JobState::Completed if total > ended => (detail("Left out, because they no longer matched", total - ended)),
+                _ => {}
+            }
         }
+        (failures(&namespace, &row, &started))
     };
     Ok(Page::of(&namespace, Tab::Batches, &job, body).live())
 }

@@ -12,7 +12,7 @@ use tonic::Status;
 
 use super::activities::activity_link;
 use super::error::ErrorPage;
-use super::forms::{action, button, drastic, hidden, id_of, text_field};
+use super::forms::{action, action_on, button, drastic, hidden, id_of, text_field};
 use super::parts::{short_list, task_queue_link, time, workflow_link};
 use crate::User;
 use crate::api::Api;
@@ -60,22 +60,23 @@ fn values(limit: &Limit) -> Markup {
     html! {
         (text_field("Total", "total", &text(limit.total), HINT))
         (text_field("Per key", "per_key", &text(limit.per_key), HINT))
-        p.soft { "With 0, nothing more starts. What runs already goes on, and counts only if it has started under a limit." }
+        p.soft { "With 0, nothing more starts. What runs already goes on, and counts." }
     }
 }
 
 fn limit(page: &Link, workflow_type: &str, usage: &Usage, may_change: bool) -> Markup {
     let limit = &usage.limit.clone().unwrap_or_default();
     let (id, named) = (|what: &str| id_of(&[workflow_type, what]), hidden("type", workflow_type));
+    let subject = if workflow_type == ACTIVITIES { "activities" } else { workflow_type };
     let exception = html! { (named) (text_field("Key", "key", "", "empty for tasks without a key")) (text_field("Limit", "of_key", "", HINT)) };
     let removal = html! { (named) (hidden("unset_all", "true")) p { "The exceptions go too. All that waits for a place can start at once: now at least " (usage.waiting) "." } };
     html! {
         div.head {
             h3 { @if workflow_type == ACTIVITIES { "Activities" } @else { "Workflows of the type " (workflow_type) } }
             @if may_change { div.tools {
-                (action(&id("change"), "Change", page, html! { (named) (values(limit)) }))
-                (action(&id("exception"), "Add an exception", page, exception))
-                (drastic(&id("remove"), "Remove", "Remove the limit", page, removal))
+                (action_on(&id("change"), "Change", &format!("Change the limit of {subject}"), page, html! { (named) (values(limit)) }))
+                (action_on(&id("exception"), "Add an exception", &format!("Add an exception for {subject}"), page, exception))
+                (drastic(&id("remove"), "Remove", &format!("Remove the limit of {subject}"), page, removal))
             } }
         }
         @if limit.total == Some(0) { p.note { "Paused: its concurrency limit is 0." } }

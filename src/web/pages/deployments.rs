@@ -21,7 +21,7 @@ use statemachine::deployment::{Version, version};
 use super::error::ErrorPage;
 use super::forms::{dialog, drastic, hidden, id_of, opener, submit, text_field};
 use super::parts::{
-    PAGE_SIZE, PageOf, copyable, detail, heading, label, older, quoted, task_queue_link, time, workflows_link,
+    PAGE_SIZE, PageOf, copyable, detail, heading, label, next_page, quoted, task_queue_link, time, workflows_link,
 };
 use super::task_queues::workers;
 use crate::User;
@@ -65,7 +65,7 @@ pub(crate) async fn list(
                 } }
             } }
         }
-        (older(&Tab::Deployments.link(&namespace), &answer.next_page_token))
+        (next_page(&Tab::Deployments.link(&namespace), &answer.next_page_token))
     };
     Ok(Page::of(&namespace, Tab::Deployments, "Worker deployments", body).live())
 }

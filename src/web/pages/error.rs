@@ -37,6 +37,13 @@ pub(super) fn explained(status: &Status) -> String {
             "This run does not exist. It may have been deleted, by a user or after the retention of its namespace."
                 .into()
         }
+        (Code::FailedPrecondition, "conflict token mismatch") => {
+            "Nothing was changed: somebody has changed this deployment meanwhile. Close this, and look at it again."
+                .into()
+        }
+        (Code::FailedPrecondition, text) if text.ends_with("it has active pollers") => {
+            format!("{text}. A worker counts for deployments.poller_ttl after its last poll, five minutes by default.")
+        }
         (_, text) => text.into(),
     }
 }

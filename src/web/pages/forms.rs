@@ -65,7 +65,12 @@ pub(super) fn dialog(id: &str, title: &str, to: &Link, fields: Markup, submit: M
 
 /// Returns a button and the dialog that it opens.
 pub(super) fn action(id: &str, name: &str, to: &Link, fields: Markup) -> Markup {
-    html! { (opener(id, name, false)) (dialog(id, name, to, fields, submit(name))) }
+    action_on(id, name, name, to, fields)
+}
+
+/// Like [`action`], with a title that says what the dialog changes.
+pub(super) fn action_on(id: &str, name: &str, title: &str, to: &Link, fields: Markup) -> Markup {
+    html! { (opener(id, name, false)) (dialog(id, title, to, fields, submit(name))) }
 }
 
 /// Returns a button that opens a confirmation dialog for a destructive change.
@@ -92,7 +97,8 @@ pub(super) fn menu(actions: Markup) -> Markup {
 /// Returns a confirmation page, for questions whose text the server must compute first. With JavaScript, the browser
 /// shows it as a dialog.
 pub(super) fn question(namespace: &str, tab: Tab, title: &str, content: Markup) -> Page {
-    Page::of(namespace, tab, title, html! { section.question aria-label=(title) { h1 { (title) } (content) } })
+    let body = html! { section.question aria-label=(title) { h1 { (title) } (content) } };
+    if namespace.is_empty() { Page::new(title, body) } else { Page::of(namespace, tab, title, body) }
 }
 
 /// Returns the form with which the user confirms a [`question`].
@@ -109,7 +115,7 @@ pub(super) fn text_field(label: &str, name: &str, value: &str, hint: &str) -> Ma
     // Browsers strip line breaks from a single-line input, which would make the field look edited.
     let value = value.replace('\n', " ");
     html! {
-        label { span { (label) } input name=(name) value=(value) placeholder=(hint) autocomplete="off" spellcheck="false"; }
+        label { span { (label) } input name=(name) value=(value) placeholder=(hint) spellcheck="false"; }
         (was(name, &value))
     }
 }

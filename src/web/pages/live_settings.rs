@@ -11,7 +11,7 @@ use statemachine::time::timestamp;
 use tonic::Status;
 
 use super::error::ErrorPage;
-use super::forms::{action, button, confirmation, hidden, id_of, submit_drastic, text_field};
+use super::forms::{action, button, confirmation, hidden, id_of, question, submit_drastic, text_field};
 use super::parts::time;
 use crate::User;
 use crate::api::Api;
@@ -41,7 +41,7 @@ async fn content(api: &Api, namespace: &str) -> Result<Markup, Status> {
         h1 { (TITLE) " of " @if namespace.is_empty() { "the cluster" } @else { (namespace) } }
         p.soft { "A namespace's value overrides the cluster's, and that overrides the nodes' files." }
         @for note in &listed.notes { p.note { (note) } }
-        div.scroll tabindex="0" { table {
+        div.scroll tabindex="0" { table.stacked {
             thead { tr { th { "Key" } th { "Value" } th { "Source" } th { "Changed" } td {} } }
             tbody { @for setting in &listed.settings { (row(setting, api.may_operate())) } }
         } }
@@ -85,9 +85,8 @@ pub(crate) async fn change(Extension(api): User, body: String) -> Result<Respons
             @for danger in &plan.dangers { p { b { (danger) } } }
             (hidden("form", &form)) (hidden("version", &plan.version.to_string()))
         };
-        let question =
-            html! { h1 { "Lower " (key) "?" } (confirmation(&link(""), content, submit_drastic("Lower the limit"))) };
-        return Ok(Page::new(TITLE, question).into_response());
+        let confirmation = confirmation(&link(""), content, submit_drastic("Lower the limit"));
+        return Ok(question(&namespace, Tab::Settings, &format!("Lower {key}?"), confirmation).into_response());
     }
     let changed =
         api.change_settings(ChangeSettingsRequest { changes, version: plan.version, identity: api.identity() }).await?;

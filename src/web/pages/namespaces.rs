@@ -11,7 +11,7 @@ use proto::temporal::api::workflowservice::v1::{
 
 use super::error::ErrorPage;
 use super::forms::{action, text_field};
-use super::parts::{PageOf, heading, older};
+use super::parts::{PageOf, heading, next_page};
 use crate::User;
 use crate::format::{self, pascal};
 use crate::input::{self, Fields};
@@ -36,7 +36,7 @@ pub(crate) async fn page(Extension(api): User, Query(page): Query<PageOf>) -> Re
             thead { tr { th { "Name" } th { "State" } th { "Retention" } th { "Owner" } th { "Description" } } }
             tbody { @for namespace in &answer.namespaces { (row(namespace)) } }
         } }
-        (older(&Link::home(), &answer.next_page_token))
+        (next_page(&Link::home(), &answer.next_page_token))
     };
     Ok(Page::new("Namespaces", body))
 }

@@ -32,10 +32,10 @@ pub(super) fn page_token(text: &str) -> Bytes {
 }
 
 /// Returns the link to the next page of a list, if there is one.
-pub(super) fn older(list: &Link, token: &[u8]) -> Markup {
+pub(super) fn next_page(list: &Link, token: &[u8]) -> Markup {
     html! {
         @if !token.is_empty() {
-            p.more { a href=(list.clone().with("page", &hex::encode(token))) rel="next" { "Older" } }
+            p.more { a href=(list.clone().with("page", &hex::encode(token))) rel="next" { "Next" } }
         }
     }
 }

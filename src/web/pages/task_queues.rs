@@ -57,9 +57,10 @@ pub(crate) async fn list(
         ..Default::default()
     };
     let workers = ListWorkersRequest { namespace: namespace.clone(), ..Default::default() };
-    let (open, workers) = tokio::join!(api.list_workflow_executions(open), api.list_workers(workers));
+    let (open, workers, limited) =
+        tokio::join!(api.list_workflow_executions(open), api.list_workers(workers), api.configured_queues(&namespace));
     // For each task queue, its numbers of workers and of open workflows.
-    let mut queues: BTreeMap<String, (usize, usize)> = BTreeMap::new();
+    let mut queues = BTreeMap::from_iter(limited?.into_iter().map(|queue| (queue, (0, 0))));
     for worker in workers.unwrap_or_default().workers {
         queues.entry(worker.task_queue).or_default().0 += 1;
     }
@@ -69,7 +70,7 @@ pub(crate) async fn list(
     let body = html! {
         h1 { "Task queues" }
         form #search.search method="get" data-keep { input name="name" aria-label="Name" placeholder="name of any task queue"; button { "Show" } }
-        p.soft { "Those of known workers and of the newest " (WORKFLOWS) " open workflows:" }
+        p.soft { "Those with limits, of known workers, and of the newest " (WORKFLOWS) " open workflows:" }
         div.scroll tabindex="0" { table.list {
             thead { tr { th { "Task queue" } th { "Known workers" } th { "Open workflows" } } }
             tbody { @for (queue, (workers, workflows)) in &queues {

@@ -6,7 +6,7 @@ use maud::html;
 use proto::temporal::api::workflowservice::v1::ListWorkersRequest;
 
 use super::error::ErrorPage;
-use super::parts::{PAGE_SIZE, PageOf, label, older, task_queue_link, time};
+use super::parts::{PAGE_SIZE, PageOf, label, next_page, task_queue_link, time};
 use crate::User;
 use crate::format::pascal;
 use crate::page::{Page, Tab};
@@ -41,7 +41,7 @@ pub(crate) async fn list(
                 } }
             } }
         }
-        (older(&Tab::Workers.link(&namespace), &answer.next_page_token))
+        (next_page(&Tab::Workers.link(&namespace), &answer.next_page_token))
     };
     Ok(Page::of(&namespace, Tab::Workers, "Workers", body).live())
 }

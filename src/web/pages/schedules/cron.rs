@@ -18,16 +18,21 @@ pub(super) fn lines(spec: &ScheduleSpec) -> Vec<String> {
 
 /// Replaces a schedule's calendars with the cron strings in `text`, one per line. A calendar whose line is unchanged is
 /// kept exactly.
-pub(super) fn replace(spec: &mut ScheduleSpec, text: &str) {
+pub(super) fn replace(spec: &mut ScheduleSpec, text: &str) -> Result<(), String> {
     let before: HashMap<_, _> =
         std::mem::take(&mut spec.structured_calendar).into_iter().map(|old| (line(&old), old)).collect();
     for line in text.lines().map(str::trim).filter(|line| !line.is_empty()) {
         match before.get(line) {
             Some(calendar) => spec.structured_calendar.push(calendar.clone()),
             None if line.contains('#') || line.len() > COMMENT_BYTES_MAX => spec.cron_string.push(line.into()),
-            None => spec.cron_string.push(format!("{line} # {}", without_zone(line))),
+            None => {
+                // An error must quote the line as it was typed.
+                canonical(&ScheduleSpec { cron_string: vec![line.into()], ..Default::default() })?;
+                spec.cron_string.push(format!("{line} # {}", without_zone(line)));
+            }
         }
     }
+    Ok(())
 }
 
 /// Strips a `CRON_TZ=` or `TZ=` prefix from a cron string. The time zone applies to the entire schedule and has its own
@@ -86,7 +91,7 @@ mod tests {
     use super::*;
 
     fn saved(mut spec: ScheduleSpec, text: &str) -> ScheduleSpec {
-        replace(&mut spec, text);
+        replace(&mut spec, text).expect(text);
         canonical(&spec).expect(text)
     }
 

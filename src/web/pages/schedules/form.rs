@@ -168,7 +168,7 @@ fn change_times(spec: &mut ScheduleSpec, fields: &Fields) -> Result<(), Status> 
         })
     };
     if let Some(text) = fields.edited("cron") {
-        cron::replace(spec, text);
+        cron::replace(spec, text).map_err(Status::invalid_argument)?;
     }
     if let Some(zone) = fields.edited("zone") {
         (spec.timezone_name, spec.timezone_data) = (zone.into(), Default::default());
@@ -178,6 +178,12 @@ fn change_times(spec: &mut ScheduleSpec, fields: &Fields) -> Result<(), Status> 
     })?;
     fields.update("start", &mut spec.start_time, |text| input::time("Not before", text))?;
     fields.update("end", &mut spec.end_time, |text| input::time("Not after", text))?;
+    if let (Some(start), Some(end), Some(_)) =
+        (spec.start_time, spec.end_time, fields.edited("start").or(fields.edited("end")))
+        && end.seconds < start.seconds
+    {
+        return Err(Status::invalid_argument("Not after: this is earlier than \"Not before\""));
+    }
     fields.update("jitter", &mut spec.jitter, |text| input::duration("Jitter", text))
 }
 

@@ -20,7 +20,7 @@ pub(crate) use self::one::{act, page};
 pub(crate) use self::pause_many::change as change_many;
 use super::error::ErrorPage;
 use super::forms::{encoded, id_of};
-use super::parts::{PAGE_SIZE, PageOf, heading, label, older, status_label, time, time_after};
+use super::parts::{PAGE_SIZE, PageOf, heading, label, next_page, status_label, time, time_after};
 use crate::User;
 use crate::link::Link;
 use crate::page::{Page, Tab};
@@ -65,7 +65,7 @@ pub(crate) async fn list(
                 } }
             }
         }
-        (older(&link, &answer.next_page_token))
+        (next_page(&link, &answer.next_page_token))
     };
     Ok(Page::of(&namespace, Tab::Schedules, "Schedules", body).live())
 }
@@ -75,7 +75,7 @@ fn row(namespace: &str, entry: &ScheduleListEntry, may_change: bool) -> Markup {
     html! {
         tr id=(id_of(&["schedule", id])) {
             @if may_change { td.pick { input type="checkbox" name="schedule" value=(encoded(id)) aria-label={ "Select " (id) }; } }
-            td { (state_label(info.paused)) }
+            td { (state_label(info.paused, &info.future_action_times)) }
             td.id { a href=(schedule_link(namespace, id)) { (id) } @if !info.notes.is_empty() { p.reason.soft { (info.notes) } } }
             td.id { (words::sentences(&info.spec.unwrap_or_default()).join(". ")) }
             td.id { (info.workflow_type.unwrap_or_default().name) }
@@ -85,8 +85,12 @@ fn row(namespace: &str, entry: &ScheduleListEntry, may_change: bool) -> Markup {
     }
 }
 
-fn state_label(is_paused: bool) -> Markup {
-    if is_paused { label("orange", "Paused") } else { label("green", "Active") }
+fn state_label(is_paused: bool, next: &[Timestamp]) -> Markup {
+    match (is_paused, next) {
+        (true, _) => label("orange", "Paused"),
+        (false, []) => label("grey", "No next start"),
+        (false, _) => label("green", "Active"),
+    }
 }
 
 /// Describes a schedule's spec in words, and lists its next start times.

@@ -1,5 +1,7 @@
 //! A schedule's page: its start times, workflow, recent runs and actions.
 
+use std::time::Duration;
+
 use axum::Extension;
 use axum::extract::Path;
 use axum::response::Response;
@@ -10,6 +12,7 @@ use proto::temporal::api::schedule::v1::{
 };
 use proto::temporal::api::workflowservice::v1::{DeleteScheduleRequest, DescribeScheduleRequest, PatchScheduleRequest};
 use statemachine::quarantine::SubjectKind;
+use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 
 use super::pause_many::notes_after_pause;
@@ -21,8 +24,13 @@ use crate::notice::done;
 use crate::page::{Page, Tab};
 use crate::pages::error::ErrorPage;
 use crate::pages::forms::{action, dialog, drastic, hidden, id_of, menu, opener, reason_field, submit, text_field};
-use crate::pages::parts::{copyable, detail, heading, status_label, task_queue_link, time, workflow_link};
+use crate::pages::parts::{
+    copyable, detail, heading, quoted, status_label, task_queue_link, time, workflow_link, workflows_link,
+};
 use crate::pages::{payloads, quarantine};
+
+/// How long the notice of a trigger waits to learn what became of it.
+const TRIGGER_WAIT: Duration = Duration::from_secs(2);
 
 pub(crate) async fn page(
     Extension(api): User,
@@ -40,13 +48,13 @@ pub(crate) async fn page(
     let quarantined = quarantine::note(&api, SubjectKind::Schedule, &namespace, &id).await?;
     let next = if state.paused { &[] } else { info.future_action_times.as_slice() };
     let body = html! {
-        (heading(html! { (state_label(state.paused)) " " (copyable(&id)) }, actions(&api, &namespace, &id, &state)))
+        (heading(html! { (state_label(state.paused, next)) " " (copyable(&id)) }, actions(&api, &namespace, &id, &state)))
         (quarantined)
         section #times-of-schedule.waits aria-label="Times" {
             @if state.paused { p { b { "Paused" } @if !state.notes.is_empty() { ": " (state.notes) } } }
             (times(&schedule.spec.clone().unwrap_or_default(), next))
         }
-        (latest(&namespace, &info.recent_actions))
+        (latest(&namespace, &id, &info.recent_actions))
         div #details.columns {
             section {
                 h2 { "Details" }
@@ -109,7 +117,7 @@ fn counts(info: &ScheduleInfo) -> Markup {
     html! { @for (name, count) in counts { @if count > 0 { (detail(name, count)) } } }
 }
 
-fn latest(namespace: &str, actions: &[ScheduleActionResult]) -> Markup {
+fn latest(namespace: &str, id: &str, actions: &[ScheduleActionResult]) -> Markup {
     html! {
         @if !actions.is_empty() {
             h2 { "Recent runs" }
@@ -126,7 +134,38 @@ fn latest(namespace: &str, actions: &[ScheduleActionResult]) -> Markup {
                     }
                 } }
             } }
+            p.more { a href=(workflows_link(namespace).with("query", &format!("TemporalScheduledById = {}", quoted(id)))) { "All its workflows" } }
         }
+    }
+}
+
+async fn info(api: &Api, namespace: &str, id: &str) -> Result<ScheduleInfo, Status> {
+    let request = DescribeScheduleRequest { namespace: namespace.into(), schedule_id: id.into() };
+    Ok(api.describe_schedule(request).await?.info.unwrap_or_default())
+}
+
+/// Triggers a schedule, and says what its overlap policy has made of that.
+async fn trigger(api: &Api, request: PatchScheduleRequest) -> Result<&'static str, Status> {
+    let before = info(api, &request.namespace, &request.schedule_id).await?;
+    api.patch_schedule(request.clone()).await?;
+    let deadline = Instant::now() + TRIGGER_WAIT;
+    loop {
+        let now = info(api, &request.namespace, &request.schedule_id).await?;
+        return Ok(match Instant::now() < deadline {
+            _ if now.overlap_skipped > before.overlap_skipped => {
+                "Nothing was started: a workflow of the schedule is running, and its overlap policy skips new ones."
+            }
+            _ if now.buffer_dropped > before.buffer_dropped => "Nothing was started: too many starts are waiting.",
+            _ if now.action_count > before.action_count => "The schedule has started its workflow.",
+            true => {
+                sleep(TRIGGER_WAIT / 20).await;
+                continue;
+            }
+            false if now.buffer_size > 0 => {
+                "The schedule is triggered. Its start waits for the workflow that is running."
+            }
+            false => "The schedule is triggered.",
+        });
     }
 }
 
@@ -141,15 +180,15 @@ pub(crate) async fn act(
     let (patch, notice) = match fields.get("change") {
         "pause" => {
             let pause = reason_or(format!("Paused by {}", api.identity()));
-            (SchedulePatch { pause, ..Default::default() }, "The schedule is paused.")
+            (SchedulePatch { pause, ..Default::default() }, Some("The schedule is paused."))
         }
         "unpause" => {
             let unpause = reason_or(fields.values("notes").next().unwrap_or_else(|| notes_after_pause("").into()));
-            (SchedulePatch { unpause, ..Default::default() }, "The schedule is resumed.")
+            (SchedulePatch { unpause, ..Default::default() }, Some("The schedule is resumed."))
         }
         "trigger" => {
             let trigger_immediately = Some(TriggerImmediatelyRequest::default());
-            (SchedulePatch { trigger_immediately, ..Default::default() }, "The schedule is triggered.")
+            (SchedulePatch { trigger_immediately, ..Default::default() }, None)
         }
         "delete" => {
             let request =
@@ -164,8 +203,11 @@ pub(crate) async fn act(
         schedule_id: id.clone(),
         patch: Some(patch),
         identity: api.identity(),
-        request_id: if fields.get("change") == "trigger" { fields.request_id() } else { Fields::new_request_id() },
+        request_id: if notice.is_none() { fields.request_id() } else { Fields::new_request_id() },
     };
-    api.patch_schedule(request).await?;
+    let notice = match notice {
+        Some(notice) => api.patch_schedule(request).await.map(|_| notice)?,
+        None => trigger(&api, request).await?,
+    };
     Ok(done(notice, &schedule_link(&namespace, &id)))
 }

@@ -1,7 +1,6 @@
 //! The action buttons on a run's pages. Rarely used actions are in a menu.
 
 use maud::{Markup, html};
-use proto::temporal::api::enums::v1::WorkflowExecutionStatus as Status;
 
 use super::{Described, Run};
 use crate::api::Api;
@@ -14,7 +13,7 @@ pub(super) fn buttons(api: &Api, run: &Run, described: &Described) -> Markup {
     if !api.may("SignalWorkflowExecution", &run.namespace) {
         return html! {};
     }
-    let is_paused = described.info.status() == Status::Paused;
+    let is_paused = described.is_paused();
     let to = |name: &str| run.link().then("change").then(name);
     let again = workflows_link(&run.namespace).page("start").with("workflow", &run.id).with("run", &run.run);
     let reset = html! { a #reset.button href=(run.link().then("reset")) data-dialog { "Reset" } };

@@ -37,14 +37,14 @@ pub(super) fn pending(api: &Api, run: &Run, described: &Described) -> Markup {
         @if !all.is_empty() {
             section #pending-activities {
                 h2 { "Pending activities " span.soft { (all.len()) } }
-                @for activity in all.iter().take(LISTED_MAX) { (row(run, activity, may_change)) }
+                @for activity in all.iter().take(LISTED_MAX) { (row(run, activity, may_change, described.is_paused())) }
                 @if all.len() > LISTED_MAX { p.soft { "And " (all.len() - LISTED_MAX) " more." } }
             }
         }
     }
 }
 
-fn row(run: &Run, activity: &PendingActivityInfo, may_change: bool) -> Markup {
+fn row(run: &Run, activity: &PendingActivityInfo, may_change: bool, is_run_paused: bool) -> Markup {
     let state = match (activity.paused, activity.last_failure.is_some()) {
         (true, _) => label("orange", "Paused"),
         (false, true) => label("red", "Retrying"),
@@ -71,7 +71,7 @@ fn row(run: &Run, activity: &PendingActivityInfo, may_change: bool) -> Markup {
             }
             @if may_change { div.tools {
                 @if activity.paused { (change("Resume", "unpause")) } @else { (change("Pause", "pause")) }
-                @if activity.last_failure.is_some() && !activity.paused { (change("Retry now", "retry")) }
+                @if activity.last_failure.is_some() && !activity.paused && !is_run_paused { (change("Retry now", "retry")) }
             } }
             @if let Some(failure) = &activity.last_failure { details { summary { "Last failure" } (payloads::failure(failure)) } }
             @if let Some(heartbeat) = &activity.heartbeat_details {
@@ -132,6 +132,11 @@ async fn retry(api: &Api, run: &Run, fields: &Fields) -> Result<&'static str, St
     let Some(activity) = described.rest.pending_activities.iter().find(|activity| activity.activity_id == id) else {
         return Ok("The activity has ended meanwhile.");
     };
+    if described.is_paused() || activity.paused {
+        return Err(Status::failed_precondition(
+            "Nothing was tried: the activity or its workflow is paused. Resume it first.",
+        ));
+    }
     if activity.state() == State::Started {
         return Ok("An attempt of the activity is running now.");
     }

@@ -51,8 +51,21 @@ fn matches(event: &HistoryEvent, kind: &str, text: &str) -> bool {
     let parts = KINDS.iter().find(|(key, ..)| *key == kind).map_or(KINDS[0].2, |(.., parts)| parts);
     let is_of_kind = parts.iter().any(|part| name.contains(part)) || kind == FAILURES && has_failure(event);
     // Protobuf stores strings and JSON payloads verbatim, so searching the encoded event covers all of its fields.
-    let content = || String::from_utf8_lossy(&event.encode_to_vec()).to_lowercase();
+    let content = || unescaped(&String::from_utf8_lossy(&event.encode_to_vec())).to_lowercase();
     is_of_kind && (name.to_lowercase().contains(text) || content().contains(text))
+}
+
+/// Replaces JSON's `\u00f6` by `ö`. Python's SDK writes all letters outside ASCII in that way.
+fn unescaped(text: &str) -> String {
+    let mut pieces = text.split("\\u");
+    let mut units = Vec::from_iter(pieces.next().unwrap_or_default().encode_utf16());
+    for piece in pieces {
+        match piece.split_at_checked(4).and_then(|(digits, rest)| Some((u16::from_str_radix(digits, 16).ok()?, rest))) {
+            Some((unit, rest)) => units.extend([unit].into_iter().chain(rest.encode_utf16())),
+            None => units.extend("\\u".encode_utf16().chain(piece.encode_utf16())),
+        }
+    }
+    String::from_utf16_lossy(&units)
 }
 
 /// Returns true if an event carries a failure although its type name does not say so.

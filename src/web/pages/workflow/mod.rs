@@ -84,6 +84,10 @@ impl Described {
         }
     }
 
+    fn is_paused(&self) -> bool {
+        self.info.status() == WorkflowExecutionStatus::Paused
+    }
+
     fn is_open(&self) -> bool {
         matches!(self.info.status(), WorkflowExecutionStatus::Running | WorkflowExecutionStatus::Paused)
     }

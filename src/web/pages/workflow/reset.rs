@@ -5,6 +5,7 @@ use axum::extract::{Path, Query};
 use axum::response::Response;
 use everstep_reads::describe::LatestRun;
 use maud::{Markup, html};
+use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::enums::v1::{EventType, ResetReapplyExcludeType as Exclude};
 use proto::temporal::api::history::v1::HistoryEvent;
 use proto::temporal::api::workflowservice::v1::ResetWorkflowExecutionRequest;
@@ -21,12 +22,15 @@ use crate::notice::done;
 use crate::page::{Page, Tab};
 use crate::pages::error::ErrorPage;
 use crate::pages::forms::{check_box, confirmation, hidden, question, reason_field, submit_drastic};
-use crate::pages::parts::{label, short_list};
+use crate::pages::parts::{label, short_list, workflow_link};
+use crate::pages::{chain, payloads};
 
 /// Number of events that are read at a time.
 const WINDOW: i64 = 1000;
 /// Maximum number of steps in each list of the reset dialog.
 const NAMED_MAX: usize = 12;
+/// Maximum number of children that the dialog looks up.
+const CHILDREN_MAX: usize = 100;
 
 #[derive(Deserialize)]
 pub(crate) struct Before {
@@ -53,13 +57,17 @@ pub(crate) async fn form(
     let events = run.events(&api, point - WINDOW..=point + WINDOW).await?;
     let after = events.iter().filter(|event| event.event_id > point);
     let before = steps(events.iter().filter(|event| event.event_id < point));
-    let open = before.into_iter().filter(|step| step.kind == Kind::Activity && step.outcome == Outcome::Open);
+    let (open, waited_for): (Vec<_>, Vec<_>) = before
+        .into_iter()
+        .filter(|step| matches!(step.kind, Kind::Activity | Kind::Child) && step.outcome == Outcome::Open)
+        .partition(|step| step.kind == Kind::Activity);
     let (messages, work): (Vec<_>, Vec<_>) = open
+        .into_iter()
         .chain(
             steps(after).into_iter().filter(|step| !matches!(step.kind, Kind::Marker | Kind::FailedTask | Kind::Reset)),
         )
         .partition(|step| matches!(step.kind, Kind::Signal | Kind::Update));
-    let latest = run.latest(&api).await?;
+    let (latest, in_the_way) = tokio::try_join!(run.latest(&api), running_children(&api, &work))?;
     let fields = html! {
         @if let Some(latest) = &latest {
             (hidden("latest", &latest.run_id)) (latest.warning(&run.namespace, &run.id))
@@ -71,6 +79,11 @@ pub(crate) async fn form(
             (list(&work))
         }
         @if last > point + WINDOW { p { b { "So will all steps of the " (last - point - WINDOW) " events after these." } } }
+        @if !in_the_way.is_empty() {
+            p.red { b { "These children are still running" } ", and the reset does not end them. Unless you terminate them first, the new run fails to start a child with the same id:" }
+            (short_list(&in_the_way, NAMED_MAX, |[namespace, id, run]| html! { a href=(workflow_link(namespace, id, run)) { (id) } }))
+        }
+        @if !waited_for.is_empty() { p { "These had begun before, and are not started again:" } (list(&waited_for)) }
         @if !messages.is_empty() { p { "These are delivered again:" } (list(&messages)) }
         (check_box("Leave out the signals and updates that came later", "without_messages", false))
         (hidden("event", &point.to_string()))
@@ -80,6 +93,24 @@ pub(crate) async fn form(
     Ok(question(&run.namespace, Tab::Workflows, "Reset this workflow?", form))
 }
 
+/// Returns the namespace, workflow id and run id of the children among the steps that are open now.
+async fn running_children<'e>(api: &Api, steps: &[Step<'e>]) -> Result<Vec<[&'e str; 3]>, Status> {
+    let unfinished = steps.iter().filter(|step| step.kind == Kind::Child && step.outcome == Outcome::Open);
+    let mut running = Vec::new();
+    for child @ [namespace, id, run] in Vec::from_iter(unfinished.filter_map(|step| step.workflow).take(CHILDREN_MAX)) {
+        let execution = WorkflowExecution { workflow_id: id.into(), run_id: run.into() };
+        let may_see = api.may("DescribeWorkflowExecution", namespace);
+        if !may_see || chain::latest(api, namespace, &execution).await?.is_some_and(|latest| latest.goes_on) {
+            running.push(child);
+        }
+    }
+    Ok(running)
+}
+
+fn summary(step: &Step<'_>) -> Markup {
+    html! { @if step.summary().is_some() { " " span.soft { (payloads::summary(step.summary())) } } }
+}
+
 fn choices(run: &Run, last: i64, steps: &[Step<'_>]) -> Markup {
     html! {
         ul.choices {
@@ -87,6 +118,7 @@ fn choices(run: &Run, last: i64, steps: &[Step<'_>]) -> Markup {
             @for step in steps.iter().rev().filter(|step| step.kind != Kind::Reset).take(NAMED_MAX) {
                 li {
                     a href=(link(run, step.first.event_id)) data-dialog { "Before " (step.kind.name().to_lowercase()) " " (step.name) }
+                    (summary(step))
                     @if matches!(step.outcome, Outcome::Failed | Outcome::TimedOut) { " " (label("red", "Failed")) }
                 }
             }
@@ -97,7 +129,7 @@ fn choices(run: &Run, last: i64, steps: &[Step<'_>]) -> Markup {
 }
 
 fn list(steps: &[Step<'_>]) -> Markup {
-    short_list(steps, NAMED_MAX, |step| html! { span.soft { (step.kind.name()) } " " (step.name) })
+    short_list(steps, NAMED_MAX, |step| html! { span.soft { (step.kind.name()) } " " (step.name) (summary(step)) })
 }
 
 /// Finds the reset point for an event: the last event up to `event` that ends a workflow task, or else the first such

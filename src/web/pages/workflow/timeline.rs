@@ -72,12 +72,14 @@ pub(super) fn latest(
     let open = all.into_iter().filter(|step| step.outcome == Outcome::Open).take(EARLIER_OPEN_STEPS);
     let shown: Vec<_> = open.chain(newest).collect();
     let is_complete = from == 1 && shown.len() == count && shown.iter().all(|step| step.count == 1);
-    let begun = shown.first().filter(|_| !is_complete).map_or(described.info.start_time, |step| step.first.event_time);
+    // A reset run's first event is older than the run.
+    let begun = if is_complete { latest.first() } else { shown.first().map(|step| step.first) }
+        .and_then(|event| event.event_time);
     html! {
         section #steps {
             h2 { "Timeline" }
             @if !is_complete { p.soft { "The latest steps, and open ones. " a href=(run.link().then("timeline")) { "Show all" } } }
-            @if is_complete || !shown.is_empty() { (Timeline::new(api, run, described, begun, None).draw(shown)) }
+            @if is_complete || !shown.is_empty() { (Timeline { has_all_messages: from == 1, ..Timeline::new(api, run, described, begun, None) }.draw(shown)) }
         }
     }
 }
@@ -90,6 +92,7 @@ struct Timeline<'r> {
     length: i64,
     /// True if the history has more events after this page of the timeline.
     is_cut: bool,
+    has_all_messages: bool,
     may_reset: bool,
 }
 
@@ -110,8 +113,16 @@ impl<'r> Timeline<'r> {
         let step = 1 << (open.ilog2() - 3);
         let length =
             cut.or(described.info.close_time).map_or((open / step + 1) * step, |end| nanos_of_timestamp(&end) - begin);
-        let may_reset = api.may("ResetWorkflowExecution", &run.namespace);
-        Self { run, described, begin, length: length.max(MILLISECOND), is_cut: cut.is_some(), may_reset }
+        let may_reset = !described.is_archived && api.may("ResetWorkflowExecution", &run.namespace);
+        Self {
+            run,
+            described,
+            begin,
+            length: length.max(MILLISECOND),
+            is_cut: cut.is_some(),
+            has_all_messages: true,
+            may_reset,
+        }
     }
 
     /// Returns a time's position on the axis, in percent. `None` means the end of the axis.
@@ -182,7 +193,7 @@ impl<'r> Timeline<'r> {
         html! {
             div.step id={ "step-" (id) } {
                 span.what { span.soft { (step.kind.name()) } " " a href=(link) { @if step.name.is_empty() { "event " (id) } @else { (step.name) } }
-                    @if step.count > 1 { span.soft { " × " (step.count) } } }
+                    @if step.count > 1 { span.soft { " × " (step.count) @if !self.has_all_messages { " or more" } } } }
                 svg aria-hidden="true" {
                     @if started != begun { (self.bar(colour, true, begun, started.or(step.ended))) }
                     @if started.is_some() { (self.bar(colour, false, started, step.ended)) }
@@ -191,7 +202,7 @@ impl<'r> Timeline<'r> {
                     @if step.outcome == Outcome::Failed { span.red { "failed " } } @else if step.outcome == Outcome::TimedOut { span.red { "timed out " } }
                     @else if step.outcome == Outcome::Stopped { span.orange { "stopped " } }
                     @if step.ended.is_some() { @if !is_moment { (taken(begun.as_ref(), step.ended.as_ref())) } }
-                    @else if self.is_cut { "ends later" } @else if self.described.is_open() { "open" } @else { "left open" }
+                    @else if self.is_cut { "ends later" } @else if self.described.is_open() { "open" } @else { "unfinished" }
                 }
                 @if self.may_reset && step.kind != Kind::Reset {
                     a.reset href=(reset::link(self.run, id)) data-dialog aria-label="Reset to before this step" title="Reset to before this step" { "Reset" }

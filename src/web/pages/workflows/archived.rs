@@ -2,8 +2,9 @@
 
 use axum::Extension;
 use axum::extract::{Path, Query};
-use maud::{Markup, html};
+use maud::html;
 use proto::temporal::api::workflowservice::v1::{DescribeNamespaceRequest, ListArchivedWorkflowExecutionsRequest};
+use statemachine::archive::settings::has_uri;
 use tonic::Code;
 
 use super::columns;
@@ -13,7 +14,7 @@ use crate::api::Api;
 use crate::link::Link;
 use crate::page::{Page, Tab};
 use crate::pages::error::ErrorPage;
-use crate::pages::parts::{PAGE_SIZE, older, page_token};
+use crate::pages::parts::{PAGE_SIZE, next_page, page_token};
 
 const COLUMNS: [&str; 6] = ["status", "id", "type", "queue", "close", "duration"];
 
@@ -21,12 +22,12 @@ fn link(namespace: &str) -> Link {
     Link::to(&["namespaces", namespace, "archival"])
 }
 
-/// Returns the link to the namespace's archive, if it has one.
-pub(super) async fn button(api: &Api, namespace: &str) -> Markup {
+/// Returns the link to the same search in the namespace's archive, if it has one.
+pub(super) async fn search_link(api: &Api, namespace: &str, search: &Search) -> Option<Link> {
     let request =
         DescribeNamespaceRequest { namespace: namespace.into(), weak_consistency: true, ..Default::default() };
     let config = api.describe_namespace(request).await.unwrap_or_default().config.unwrap_or_default();
-    html! { @if !config.history_archival_uri.is_empty() { a #archive.button href=(link(namespace)) { "Archive" } } }
+    has_uri(&config).then(|| link(namespace).with("query", &search.query))
 }
 
 pub(crate) async fn page(
@@ -54,7 +55,7 @@ pub(crate) async fn page(
             } @else {
                 p.soft { "No match so far. Look at older workflows, or narrow the search by CloseTime or WorkflowId." }
             }
-            (older(&link(&namespace).with("query", &search.query), &found.next_page_token))
+            (next_page(&link(&namespace).with("query", &search.query), &found.next_page_token))
         },
         // Keep the form, so that the user can correct or narrow the query.
         Err(status) if matches!(status.code(), Code::InvalidArgument | Code::DeadlineExceeded) => {
@@ -65,7 +66,7 @@ pub(crate) async fn page(
     let body = html! {
         h1 { "Archived workflows" }
         form #search.search method="get" action=(link(&namespace)) role="search" {
-            input name="query" type="search" value=(search.query) aria-label="Search" autocomplete="off" spellcheck="false"
+            input name="query" type="search" value=(search.query) aria-label="Search" spellcheck="false"
                 placeholder="part of an id or type, or: WorkflowId = 'order-7'";
             button { "Search" }
         }

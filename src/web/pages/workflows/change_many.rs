@@ -4,7 +4,7 @@
 use axum::Extension;
 use axum::extract::Path;
 use axum::response::{IntoResponse, Response};
-use proto::everstep::batch::v1::Confirmation;
+use proto::everstep::batch::v1::{Confirmation, FailedStep};
 use proto::temporal::api::batch::v1::batch_operation_reset_activities::Activity;
 use proto::temporal::api::batch::v1::{
     BatchOperationCancellation, BatchOperationDeletion, BatchOperationReset, BatchOperationResetActivities,
@@ -14,7 +14,7 @@ use proto::temporal::api::common::v1::{ResetOptions, WorkflowExecution, reset_op
 use proto::temporal::api::workflowservice::v1::start_batch_operation_request::Operation;
 use proto::temporal::api::workflowservice::v1::{DescribeBatchOperationRequest, StartBatchOperationRequest};
 use statemachine::time::nanos_of_timestamp;
-use tonic::{Code, Status};
+use tonic::{Code, Request, Status};
 
 use super::confirm;
 use crate::User;
@@ -142,22 +142,33 @@ async fn start(api: &Api, namespace: &str, job_id: String, change: Change, field
         operation: Some(change.operation(fields, api.identity())?),
         ..Default::default()
     };
-    match executions(fields, "run") {
-        selected if selected.is_empty() => start_for_matches(api, request, change, fields).await,
-        selected => start_for_runs(api, request, change, selected).await,
+    let mut request = api.workflow_request(request)?;
+    if fields.get("target") == "failed" {
+        request.extensions_mut().insert(FailedStep {});
     }
+    let caveat = match executions(fields, "run") {
+        selected if selected.is_empty() => aim_at_matches(api, &mut request, change, fields).await?,
+        selected => aim_at_runs(api, request.get_mut(), (change, fields), selected).await?,
+    };
+    api.services.workflows.start_batch_operation(request).await?;
+    Ok(caveat)
 }
 
-async fn start_for_runs(
+#[expect(deprecated, reason = "workflows are named in the field `executions`")]
+async fn aim_at_runs(
     api: &Api,
-    request: StartBatchOperationRequest,
-    change: Change,
+    request: &mut StartBatchOperationRequest,
+    (change, fields): (Change, &Fields),
     runs: Vec<WorkflowExecution>,
 ) -> Result<String, Status> {
     let agreed = runs.len() as i64;
-    let mut executions = confirm::affected(api, &request.namespace, change, runs).await?;
+    let mut executions = confirm::still_meant(api, &request.namespace, (change, fields), runs).await?;
     if executions.is_empty() {
-        let what = if change == Change::Reset { "got later runs" } else { "closed" };
+        let what = match change {
+            _ if fields.is_set("group") => "recovered or closed",
+            Change::Reset => "got later runs",
+            _ => "closed",
+        };
         return Err(Status::not_found(format!("Nothing was changed: these workflows have {what} meanwhile.")));
     }
     let caveat = left_out(executions.len() as i64, agreed);
@@ -167,21 +178,20 @@ async fn start_for_runs(
         executions.sort_by(|one, other| one.workflow_id.cmp(&other.workflow_id));
         executions.dedup();
     }
-    #[expect(deprecated, reason = "workflows are named in this field")]
-    api.start_batch_operation(StartBatchOperationRequest { executions, ..request }).await?;
+    request.executions = executions;
     Ok(caveat)
 }
 
-async fn start_for_matches(
+async fn aim_at_matches(
     api: &Api,
-    request: StartBatchOperationRequest,
+    request: &mut Request<StartBatchOperationRequest>,
     change: Change,
     fields: &Fields,
 ) -> Result<String, Status> {
     let (query, until, shown) = (fields.value("query"), fields.value("until"), executions(fields, "match"));
     let time = until.parse().map_err(|_| Status::invalid_argument("The form has no valid time."))?;
     let (limited, agreed) = (confirm::started_until(&query, &until), fields.get("count").parse().unwrap_or_default());
-    let count = confirm::count(api, &request.namespace, change, &limited).await?;
+    let count = confirm::count(api, &request.get_ref().namespace, change, &limited).await?;
     if count > agreed {
         let why = format!("Nothing was changed: {count} workflows match now, not {agreed}. Close this and ask again.");
         return Err(Status::aborted(why));
@@ -190,23 +200,14 @@ async fn start_for_matches(
         // The count lacks the open workflows that have a new run, which the operation follows.
         _ if change.needs_open() => agreed,
         [] => count,
-        shown => confirm::count_remaining(api, &request.namespace, change, &limited, shown).await?,
+        shown => confirm::count_remaining(api, &request.get_ref().namespace, change, &limited, shown).await?,
     };
     let ids =
         shown.iter().map(|run| if change.needs_open() { &run.workflow_id } else { &run.run_id }).cloned().collect();
-    let visibility_query = if change.needs_open() { confirm::or_every_open(&query) } else { &limited }.into();
-    let mut confirmed = api.workflow_request(StartBatchOperationRequest { visibility_query, ..request.clone() })?;
-    confirmed.extensions_mut().insert(Confirmation { time: nanos_of_timestamp(&time), count: agreed, ids });
-    match api.services.workflows.start_batch_operation(confirmed).await {
-        Ok(_) => Ok(left_out(remaining, agreed)),
-        Err(status) if status.code() != Code::FailedPrecondition => Err(status),
-        // Older data formats know only named runs, and a cutoff.
-        Err(_) if !shown.is_empty() => start_for_runs(api, request, change, shown).await,
-        Err(_) => {
-            api.start_batch_operation(StartBatchOperationRequest { visibility_query: limited, ..request }).await?;
-            Ok(" It may miss workflows that get a new run meanwhile, because the cluster does not use data format 4 yet.".into())
-        }
-    }
+    request.get_mut().visibility_query =
+        if change.needs_open() { confirm::or_every_open(&query) } else { &limited }.into();
+    request.extensions_mut().insert(Confirmation { time: nanos_of_timestamp(&time), count: agreed, ids });
+    Ok(left_out(remaining, agreed))
 }
 
 fn left_out(count: i64, agreed: i64) -> String {

@@ -1,26 +1,24 @@
 //! Columns of the workflow list: the default columns, optional built-in columns, and custom search attributes.
 
-use std::cmp::Ordering;
-
 use maud::{Markup, html};
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use serde_json::Value;
 
 use crate::decode;
-use crate::pages::parts::{status_label, status_name, taken, task_queue_link, time, workflow_link};
+use crate::pages::parts::{status_label, taken, task_queue_link, time, workflow_link};
 
-/// URL key and heading of each built-in column.
-pub(super) const ALL: [(&str, &str); 10] = [
-    ("status", "Status"),
-    ("id", "Workflow"),
-    ("type", "Type"),
-    ("queue", "Task queue"),
-    ("start", "Started"),
-    ("duration", "Duration"),
-    ("close", "Closed"),
-    ("run", "Run"),
-    ("events", "Events"),
-    ("parent", "Parent"),
+/// URL key, heading and search attribute of each built-in column.
+pub(super) const ALL: [(&str, &str, &str); 10] = [
+    ("status", "Status", "ExecutionStatus"),
+    ("id", "Workflow", "WorkflowId"),
+    ("type", "Type", "WorkflowType"),
+    ("queue", "Task queue", "TaskQueue"),
+    ("start", "Started", "StartTime"),
+    ("duration", "Duration", "ExecutionDuration"),
+    ("close", "Closed", "CloseTime"),
+    ("run", "Run", "RunId"),
+    ("events", "Events", "HistoryLength"),
+    ("parent", "Parent", "ParentWorkflowId"),
 ];
 const USUAL: [&str; 6] = ["status", "id", "type", "queue", "start", "duration"];
 
@@ -32,7 +30,12 @@ pub(super) fn chosen(columns: &str) -> Vec<&str> {
 
 /// Returns a column's heading. Any key that is not a built-in column is a search attribute, and is its own heading.
 pub(super) fn name(key: &str) -> &str {
-    ALL.iter().find(|(found, _)| *found == key).map_or(key, |(_, name)| name)
+    ALL.iter().find(|(found, ..)| *found == key).map_or(key, |(_, name, _)| name)
+}
+
+/// Returns the search attribute that a column shows.
+pub(super) fn attribute(key: &str) -> &str {
+    ALL.iter().find(|(found, ..)| *found == key).map_or(key, |(.., attribute)| attribute)
 }
 
 /// Renders one cell of the workflow list. In the id column, `remark` is shown below the workflow id.
@@ -75,68 +78,5 @@ fn value_text(value: &Value) -> String {
         Value::Null => String::new(),
         Value::String(text) => text.clone(),
         other => decode::one_line(other),
-    }
-}
-
-/// Sorts workflows by the column with the key `by`. A leading `-` means descending order.
-pub(super) fn sort(workflows: &mut [WorkflowExecutionInfo], by: &str) {
-    let (key, is_descending) = by.strip_prefix('-').map_or((by, false), |key| (key, true));
-    workflows.sort_by(|a, b| {
-        let order = compare(key, a, b);
-        if is_descending { order.reverse() } else { order }
-    });
-}
-
-fn compare(key: &str, a: &WorkflowExecutionInfo, b: &WorkflowExecutionInfo) -> Ordering {
-    let id = |info: &WorkflowExecutionInfo| info.execution.clone().unwrap_or_default();
-    let at = |time: Option<prost_types::Timestamp>| time.map(|at| (at.seconds, at.nanos));
-    let duration = |info: &WorkflowExecutionInfo| {
-        let now = prost_types::Timestamp::from(std::time::SystemTime::now());
-        let (end, start) = (info.close_time.unwrap_or(now), info.start_time.unwrap_or_default());
-        (end.seconds - start.seconds, end.nanos - start.nanos)
-    };
-    match key {
-        "status" => status_name(a.status).cmp(&status_name(b.status)),
-        "id" => id(a).workflow_id.cmp(&id(b).workflow_id),
-        "type" => type_of(a).cmp(type_of(b)),
-        "queue" => a.task_queue.cmp(&b.task_queue),
-        "start" => at(a.start_time).cmp(&at(b.start_time)),
-        "duration" => duration(a).cmp(&duration(b)),
-        "close" => at(a.close_time).cmp(&at(b.close_time)),
-        "run" => id(a).run_id.cmp(&id(b).run_id),
-        "events" => a.history_length.cmp(&b.history_length),
-        "parent" => {
-            let parent = |info: &WorkflowExecutionInfo| info.parent_execution.clone().unwrap_or_default().workflow_id;
-            parent(a).cmp(&parent(b))
-        }
-        attribute => compare_values(&attribute_of(a, attribute), &attribute_of(b, attribute)),
-    }
-}
-
-fn compare_values(a: &Value, b: &Value) -> Ordering {
-    match (a.as_f64(), b.as_f64()) {
-        (Some(a), Some(b)) => a.total_cmp(&b),
-        _ => value_text(a).cmp(&value_text(b)),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::collections::BTreeMap;
-
-    use proto::temporal::api::common::v1::SearchAttributes;
-
-    use super::*;
-    use crate::input::payload;
-
-    #[test]
-    fn numbers_are_sorted_as_numbers() {
-        let workflow = |amount: i64| {
-            let indexed_fields = BTreeMap::from([("Amount".to_owned(), payload(&amount.to_string()))]);
-            WorkflowExecutionInfo { search_attributes: Some(SearchAttributes { indexed_fields }), ..Default::default() }
-        };
-        let mut workflows = [workflow(9), workflow(100), workflow(20)];
-        sort(&mut workflows, "-Amount");
-        assert_eq!(workflows, [workflow(100), workflow(20), workflow(9)]);
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use chrono::{DateTime, SecondsFormat};
 use everstep_base::clock::now;
-use everstep_reads::attention::Reason;
+use everstep_reads::attention::{Group, Reason};
 use everstep_reads::query::only_running;
 use futures::{StreamExt, TryStreamExt, stream};
 use maud::{Markup, html};
@@ -27,7 +27,12 @@ const DESCRIBED_TOGETHER: usize = 16;
 const NAMED_MAX: usize = 5;
 /// Up to this many matches, the form carries their ids, and the operation changes no other workflow.
 const FIXED_MAX: usize = 1000;
-const RESET_TARGETS: [(&str, &str); 2] = [("last", "The last workflow task"), ("first", "The beginning")];
+const ALL_HAVE_LATER_RUNS: &str = "Nothing was reset: each of these workflows has a later run.";
+const RESET_TARGETS: [(&str, &str); 3] = [
+    ("failed", "The step that made the run fail, or else the last workflow task"),
+    ("last", "The last workflow task"),
+    ("first", "The beginning"),
+];
 
 /// The workflows that a change would affect.
 struct Targets {
@@ -78,7 +83,6 @@ pub(super) async fn ask(api: &Api, namespace: &str, change: Change, fields: &Fie
         (explanation(change))
         (targets.fields)
         (hidden("operation", fields.get("operation")))
-        (hidden("count", &targets.count.to_string()))
         (text_field("Reason", "reason", "", if change.needs_reason() { "why; required" } else { "why" }))
     };
     Ok(question(namespace, Tab::Workflows, &format!("{effect}?"), confirmation(&to, content, submit_drastic(&effect))))
@@ -92,7 +96,7 @@ fn explanation(change: Change) -> Markup {
             Change::Terminate => p { "Each ends at once, without cleaning up." },
             Change::Reset => {
                 p { "The steps after the chosen point run again, in a new run. A run that is open is terminated first, and a run that has a later one is left alone." }
-                (choice("Reset to", "target", &RESET_TARGETS, "last"))
+                (choice("Reset to", "target", &RESET_TARGETS, "failed"))
             }
             Change::Delete => p { "Their histories are removed for good. Those that are running are terminated first. Only these runs are deleted, and no later run of the same workflow." },
             Change::Retry => p { "Their activities of this type are tried now, as a first attempt. A later attempt that is running is given up." },
@@ -161,9 +165,19 @@ async fn matches(api: &Api, namespace: &str, change: Change, query: &str) -> Res
     let limited = started_until(query, &until);
     let counted = if change.needs_open() { or_every_open(query) } else { &limited };
     let (runs, is_fixed) = list(api, namespace, targeted(change, counted)).await?;
-    let workflows = BTreeSet::from_iter(runs.iter().map(|run| &run.workflow_id)).len();
     let count = if is_fixed { runs.len() as i64 } else { count(api, namespace, change, counted).await? };
-    let fixed = runs.iter().filter(|_| is_fixed).map(row);
+    let fixed = Vec::from_iter(runs.iter().filter(|_| is_fixed).map(row));
+    let fields = html! {
+        (hidden("query", query)) (hidden("until", &until)) (hidden("count", &count.to_string()))
+        @for run in &fixed { (hidden("match", run)) }
+    };
+    let runs = if is_fixed && change == Change::Reset { affected(api, namespace, change, runs).await? } else { runs };
+    let skipped = fixed.len().saturating_sub(runs.len());
+    if runs.is_empty() && skipped > 0 {
+        return Err(Status::failed_precondition(ALL_HAVE_LATER_RUNS));
+    }
+    let count = count - skipped as i64;
+    let workflows = BTreeSet::from_iter(runs.iter().map(|run| &run.workflow_id)).len();
     let which = if change.needs_open() { "All running workflows" } else { "All workflows" };
     Ok(Targets {
         count,
@@ -173,10 +187,11 @@ async fn matches(api: &Api, namespace: &str, change: Change, query: &str) -> Res
                 @for run in runs.iter().take(NAMED_MAX) { li { (run.workflow_id) } }
                 @if count > NAMED_MAX as i64 { li { "and " (count - NAMED_MAX as i64) " more" } }
             }
+            @if skipped > 0 { p { "Left out, because they have a later run: " (skipped) " of the " (fixed.len()) " matches." } }
             @if workflows < runs.len() { p { "A workflow with several matching runs is counted once for each." } }
             @if !is_fixed && !query.is_empty() { p { "A workflow that changes, and so comes to match before the operation ends, may be included too." } }
         },
-        fields: html! { (hidden("query", query)) (hidden("until", &until)) @for run in fixed { (hidden("match", &run)) } },
+        fields,
     })
 }
 
@@ -189,7 +204,7 @@ async fn selected(
     let all = runs.len();
     runs = affected(api, namespace, change, runs).await?;
     if runs.is_empty() && change == Change::Reset {
-        return Err(Status::failed_precondition("Nothing was reset: each of these workflows has a later run."));
+        return Err(Status::failed_precondition(ALL_HAVE_LATER_RUNS));
     }
     let why = if change == Change::Reset { "they have a later run" } else { "closed" };
     let left = html! { @if all > runs.len() { p { "Left out, because " (why) ": " (all - runs.len()) " of the " (all) " selected." } } };
@@ -218,10 +233,29 @@ pub(super) async fn affected(
     Ok(affected.buffered(DESCRIBED_TOGETHER).try_collect::<Vec<_>>().await?.into_iter().flatten().collect())
 }
 
-async fn group(api: &Api, namespace: &str, key: &str) -> Result<Targets, Status> {
+/// Returns the workflows that have a problem now.
+async fn stuck(api: &Api, namespace: &str, key: &str) -> Result<(Reason, Group), Status> {
     let found = api.clone().find_attention(namespace.into()).await?;
-    let group = found.groups.iter().find(|(reason, _)| attention::key(reason) == key);
-    let (reason, group) = group.ok_or_else(|| Status::not_found("No workflow has this problem any more."))?;
+    let group = found.groups.into_iter().find(|(reason, _)| attention::key(reason) == key);
+    group.ok_or_else(|| Status::not_found("No workflow has this problem any more."))
+}
+
+/// Keeps the runs for which what the question said still holds.
+pub(super) async fn still_meant(
+    api: &Api,
+    namespace: &str,
+    (change, fields): (Change, &Fields),
+    mut runs: Vec<WorkflowExecution>,
+) -> Result<Vec<WorkflowExecution>, Status> {
+    if fields.is_set("group") {
+        let (_, group) = stuck(api, namespace, fields.get("group")).await?;
+        runs.retain(|run| group.runs.iter().any(|stuck| stuck.run_id == run.run_id));
+    }
+    affected(api, namespace, change, runs).await
+}
+
+async fn group(api: &Api, namespace: &str, key: &str) -> Result<Targets, Status> {
+    let (reason, group) = &stuck(api, namespace, key).await?;
     let runs = group
         .runs
         .iter()
@@ -229,6 +263,7 @@ async fn group(api: &Api, namespace: &str, key: &str) -> Result<Targets, Status>
     let about = html! {
         p { (attention::reason_of(namespace, reason, group.runs.first())) }
         (attention::caveat(group))
+        (hidden("group", key))
         @if group.count > group.runs.len() { p { "These are " (group.runs.len()) " of " (group.count) ". Do it again for the others." } }
         @if let Reason::ActivityRetries { activity_type, .. } = reason { (hidden("activity", activity_type)) }
     };

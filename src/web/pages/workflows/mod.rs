@@ -15,9 +15,11 @@ use axum::Extension;
 use axum::extract::{Path, Query};
 use everstep_reads::attention::Attention;
 use maud::{Markup, html};
+use proto::temporal::api::enums::v1::IndexedValueType;
+use proto::temporal::api::operatorservice::v1::{ListSearchAttributesRequest, ListSearchAttributesResponse};
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use proto::temporal::api::workflowservice::v1::{CountWorkflowExecutionsResponse, ListWorkflowExecutionsRequest};
-use tonic::{Code, Status};
+use tonic::Code;
 
 pub(crate) use self::archived::page as archived;
 pub(crate) use self::change_many::change;
@@ -27,7 +29,7 @@ pub(crate) use self::views::save as save_view;
 use super::attention;
 use super::error::ErrorPage;
 use super::forms::encoded;
-use super::parts::{PAGE_SIZE, heading, older, page_token, workflows_link};
+use super::parts::{PAGE_SIZE, heading, next_page, page_token, workflows_link};
 use crate::api::Api;
 use crate::inspect::SHORT_WAIT;
 use crate::page::{Page, Tab};
@@ -36,19 +38,6 @@ use crate::{User, decode};
 /// Workflow statuses, in the order of their filter buttons.
 const STATUSES: [&str; 8] =
     ["Running", "Completed", "Failed", "TimedOut", "Canceled", "Terminated", "ContinuedAsNew", "Paused"];
-/// Sorting by a column happens in memory, and covers only this many of the newest matches.
-const SORTED_MAX: usize = 5000;
-const SORTED_PAGE: i32 = 1000;
-/// Maximum number of rows shown in a list that is sorted by a column.
-const SORTED_SHOWN: usize = 500;
-
-/// One page of search results.
-struct Found {
-    workflows: Vec<WorkflowExecutionInfo>,
-    next: bytes::Bytes,
-    /// A hint shown above the list, for example that only the newest matches were sorted.
-    note: Option<String>,
-}
 
 pub(crate) async fn page(
     Extension(api): User,
@@ -56,17 +45,29 @@ pub(crate) async fn page(
     Query(search): Query<Search>,
 ) -> Result<Page, ErrorPage> {
     let condition = search.condition();
-    let (found, counts, views, stuck) = tokio::join!(
-        find(&api, &namespace, &search),
+    let list = ListWorkflowExecutionsRequest {
+        namespace: namespace.clone(),
+        page_size: PAGE_SIZE,
+        next_page_token: page_token(&search.page),
+        query: search.list_query(),
+    };
+    let (found, attributes, archive, counts, views, stuck) = tokio::join!(
+        api.list_workflow_executions(list),
+        api.list_search_attributes(ListSearchAttributesRequest { namespace: namespace.clone() }),
+        archived::search_link(&api, &namespace, &search),
         api.counts(&namespace, &condition),
         views::load(&api, &namespace),
         api.attention(&namespace, SHORT_WAIT)
     );
     let (counts, stuck) = (counts.and_then(Result::ok), stuck.and_then(Result::ok));
+    let attributes = attributes.unwrap_or_default();
     let body = match found {
         Ok(found) => html! {
             (status_buttons(&namespace, Some(&search), counts.as_deref(), stuck.as_deref()))
-            (table(&api, &namespace, &search, &found, stuck.as_deref()))
+            @if found.executions.is_empty() {
+                p.soft { "No workflows." @if let Some(archive) = &archive { " " a href=(archive) { "Search the archive" } } }
+            } @else { (table(&api, &namespace, (&search, &attributes), &found.executions, stuck.as_deref())) }
+            (next_page(&search.link(&namespace), &found.next_page_token))
         },
         // Keep the form, so that the user can correct the query.
         Err(status) if status.code() == Code::InvalidArgument => html! {
@@ -77,57 +78,25 @@ pub(crate) async fn page(
     };
     let body = html! {
         (heading(html! { "Workflows" }, html! {
-            (archived::button(&api, &namespace).await)
+            @if let Some(archive) = &archive { a #archive.button href=(archive) { "Archive" } }
             @if api.may("StartWorkflowExecution", &namespace) {
                 a.button.main href=(workflows_link(&namespace).page("start")) { "Start a workflow" }
             }
         }))
-        (form(&api, &namespace, &search).await)
+        (form(&namespace, &search, &attributes))
         (views::list(&api, &namespace, &search, &views.unwrap_or_default()))
         (body)
     };
     Ok(Page::of(&namespace, Tab::Workflows, "Workflows", body).live())
 }
 
-async fn find(api: &Api, namespace: &str, search: &Search) -> Result<Found, Status> {
-    let mut request = ListWorkflowExecutionsRequest {
-        namespace: namespace.to_owned(),
-        page_size: PAGE_SIZE,
-        next_page_token: page_token(&search.page),
-        query: search.list_query(),
-    };
-    if search.sort.is_empty() {
-        let answer = api.list_workflow_executions(request).await?;
-        return Ok(Found { workflows: answer.executions, next: answer.next_page_token, note: None });
-    }
-    request.page_size = SORTED_PAGE;
-    request.next_page_token = bytes::Bytes::new();
-    let mut workflows = Vec::new();
-    loop {
-        let answer = api.list_workflow_executions(request.clone()).await?;
-        workflows.extend(answer.executions);
-        request.next_page_token = answer.next_page_token;
-        if request.next_page_token.is_empty() || workflows.len() >= SORTED_MAX {
-            break;
-        }
-    }
-    let note =
-        (!request.next_page_token.is_empty()).then(|| format!("Sorted among the newest {} matches.", workflows.len()));
-    columns::sort(&mut workflows, &search.sort);
-    workflows.truncate(SORTED_SHOWN);
-    Ok(Found { workflows, next: bytes::Bytes::new(), note })
-}
-
-async fn form(api: &Api, namespace: &str, search: &Search) -> Markup {
-    let request =
-        proto::temporal::api::operatorservice::v1::ListSearchAttributesRequest { namespace: namespace.to_owned() };
-    let attributes = api.list_search_attributes(request).await.unwrap_or_default();
+fn form(namespace: &str, search: &Search, attributes: &ListSearchAttributesResponse) -> Markup {
     let all = attributes.system_attributes.iter().chain(&attributes.custom_attributes);
     let kinds: Vec<String> = all.map(|(name, kind)| format!("{name}:{kind}")).collect();
     let chosen = columns::chosen(&search.columns);
     html! {
         form #search.search method="get" action=(workflows_link(namespace)) role="search" data-keep {
-            input #query name="query" type="search" value=(search.query) aria-label="Search" autocomplete="off" spellcheck="false"
+            input #query name="query" type="search" value=(search.query) aria-label="Search" spellcheck="false"
                 placeholder="part of an id or type, or: WorkflowType = 'Order' AND Amount > 100" data-attributes=(kinds.join(" "));
             @for (name, value) in [("status", &search.status), ("sort", &search.sort)] {
                 @if !value.is_empty() { input type="hidden" name=(name) value=(value); }
@@ -140,7 +109,7 @@ async fn form(api: &Api, namespace: &str, search: &Search) -> Markup {
             div.dialog popover #columns role="dialog" aria-label="Columns" {
                 h2 { "Columns" }
                 input type="hidden" name="columns" value=(search.columns) data-join="column";
-                @for (key, name) in columns::ALL.into_iter().chain(attributes.custom_attributes.keys().map(|name| (&**name, &**name))) {
+                @for (key, name) in columns::ALL.into_iter().map(|(key, name, _)| (key, name)).chain(attributes.custom_attributes.keys().map(|name| (&**name, &**name))) {
                     label.check { input type="checkbox" data-part="column" value=(key) checked[chosen.contains(&key)]; " " (name) }
                 }
                 p.buttons { button.main { "Show" } }
@@ -184,42 +153,44 @@ pub(super) fn status_buttons(
     }
 }
 
-fn table(api: &Api, namespace: &str, search: &Search, found: &Found, stuck: Option<&Attention>) -> Markup {
+fn table(
+    api: &Api,
+    namespace: &str,
+    (search, attributes): (&Search, &ListSearchAttributesResponse),
+    workflows: &[WorkflowExecutionInfo],
+    stuck: Option<&Attention>,
+) -> Markup {
     let chosen = columns::chosen(&search.columns);
     let may_change = api.may("StartBatchOperation", namespace);
+    let unsorted = [IndexedValueType::Text, IndexedValueType::KeywordList].map(i32::from);
+    let can_sort = |key: &str| attributes.custom_attributes.get(key).is_none_or(|kind| !unsorted.contains(kind));
     let groups = stuck.into_iter().flat_map(|stuck| &stuck.groups);
     let reasons: HashMap<_, _> =
         groups.flat_map(|(reason, group)| group.runs.iter().map(move |run| (&run.run_id, (reason, run)))).collect();
     html! {
-        @if let Some(note) = &found.note { p.soft { (note) } }
-        @if found.workflows.is_empty() {
-            p.soft { "No workflows." }
-        } @else {
-            form #list method="post" action=(workflows_link(namespace).page("change")) data-selection {
-                @if may_change { (confirm::buttons(search)) }
-                div.scroll tabindex="0" { table.list.stacked {
-                    thead { tr {
-                        @if may_change { th.pick { input type="checkbox" data-all="run" aria-label="Select all rows"; } }
-                        @for key in &chosen { th { (column_head(namespace, search, key)) } }
-                    } }
-                    tbody { @for info in &found.workflows {
-                        @let execution = info.execution.clone().unwrap_or_default();
-                        @let reason = reasons.get(&execution.run_id).filter(|_| info.close_time.is_none());
-                        @let remark = html! { @if let Some((reason, run)) = reason { p.reason { (attention::reason_of(namespace, reason, Some(run))) } } };
-                        tr id={ "run-" (execution.run_id) } {
-                            @if may_change {
-                                td.pick {
-                                    input type="checkbox" name="run" value=(encoded(&change_many::row(&execution)))
-                                        aria-label={ "Select " (execution.workflow_id) };
-                                }
-                            }
-                            @for key in &chosen { (columns::cell(namespace, key, info, &remark)) }
-                        }
-                    } }
+        form #list method="post" action=(workflows_link(namespace).page("change")) data-selection {
+            @if may_change { (confirm::buttons(search)) }
+            div.scroll tabindex="0" { table.list.stacked {
+                thead { tr {
+                    @if may_change { th.pick { input type="checkbox" data-all="run" aria-label="Select all rows"; } }
+                    @for key in &chosen { th { @if can_sort(key) { (column_head(namespace, search, key)) } @else { (key) } } }
                 } }
-            }
+                tbody { @for info in workflows {
+                    @let execution = info.execution.clone().unwrap_or_default();
+                    @let reason = reasons.get(&execution.run_id).filter(|_| info.close_time.is_none());
+                    @let remark = html! { @if let Some((reason, run)) = reason { p.reason { (attention::reason_of(namespace, reason, Some(run))) } } };
+                    tr id={ "run-" (execution.run_id) } {
+                        @if may_change {
+                            td.pick {
+                                input type="checkbox" name="run" value=(encoded(&change_many::row(&execution)))
+                                    aria-label={ "Select " (execution.workflow_id) };
+                            }
+                        }
+                        @for key in &chosen { (columns::cell(namespace, key, info, &remark)) }
+                    }
+                } }
+            } }
         }
-        (older(&search.link(namespace), &found.next))
     }
 }
 
@@ -230,6 +201,5 @@ fn column_head(namespace: &str, search: &Search, key: &str) -> Markup {
         None if search.sort == key => (format!("-{key}"), " ↑"),
         _ => (key.to_owned(), ""),
     };
-    let link = Search { sort, page: String::new(), ..search.clone() }.link(namespace);
-    html! { a href=(link) title="Sort" { (columns::name(key)) (mark) } }
+    html! { a href=(search.sorted(sort).link(namespace)) title="Sort" { (columns::name(key)) (mark) } }
 }

@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 use chrono::{DateTime, DurationRound, SecondsFormat, TimeDelta, Utc};
 use serde::Deserialize;
 
+use super::columns;
 use crate::input;
 use crate::link::Link;
 use crate::pages::parts::{quoted, workflows_link};
@@ -52,7 +53,21 @@ impl Search {
 
     /// Like [`Self::full_query`], with the ORDER BY that only a list takes.
     pub(super) fn list_query(&self) -> String {
-        [&self.full_query(), split_order(&self.query).1].join(" ").trim().into()
+        format!("{} {}", self.full_query(), self.order()).trim().into()
+    }
+
+    /// Returns the ORDER BY that was typed, or else that of the sort column.
+    fn order(&self) -> String {
+        let (key, direction) = self.sort.strip_prefix('-').map_or((&*self.sort, "ASC"), |key| (key, "DESC"));
+        match split_order(&self.query).1 {
+            "" if !key.is_empty() => format!("ORDER BY `{}` {direction}", columns::attribute(key).replace('`', "")),
+            typed => typed.into(),
+        }
+    }
+
+    /// Returns the first page of this search in another order.
+    pub(super) fn sorted(&self, sort: String) -> Self {
+        Self { query: split_order(&self.query).0.trim().into(), sort, page: String::new(), ..self.clone() }
     }
 
     /// Returns the search as a visibility query, including the status filter.
@@ -68,9 +83,17 @@ impl Search {
 
 /// Splits search text before an ORDER BY at its end.
 fn split_order(text: &str) -> (&str, &str) {
-    let is_clause =
-        |(before, rest): &(&str, &str)| !rest.contains(['\'', '"']) && !before.ends_with(char::is_alphanumeric);
-    text.to_ascii_lowercase().rfind("order by ").map(|at| text.split_at(at)).filter(is_clause).unwrap_or((text, ""))
+    let is_clause = |(before, rest): &(&str, &str)| {
+        let mut words = rest.split_whitespace().map(str::to_lowercase);
+        ["order", "by"].into_iter().all(|word| words.next().is_some_and(|found| found == word))
+            && !rest.contains(['\'', '"'])
+            && !before.ends_with(char::is_alphanumeric)
+    };
+    text.to_ascii_lowercase()
+        .rmatch_indices("order")
+        .map(|(at, _)| text.split_at(at))
+        .find(is_clause)
+        .unwrap_or((text, ""))
 }
 
 /// Returns the time `age` ago, rounded down to a minute so that the query does not change with every live update.
@@ -127,6 +150,8 @@ mod tests {
         assert_eq!(search.list_query(), "(A like 'x%') AND ExecutionStatus = 'Failed' order by B");
         assert_eq!(search.condition(), "A like 'x%'");
         assert_eq!(split_order("A = 'order by phone'").1, "");
+        assert_eq!(split_order("A = 1 ORDER  BY OrderId"), ("A = 1 ", "ORDER  BY OrderId"));
+        assert_eq!(search.sorted("-id".into()).order(), "ORDER BY `WorkflowId` DESC");
     }
 
     #[test]

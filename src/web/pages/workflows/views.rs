@@ -72,7 +72,14 @@ pub(crate) async fn save(
     if name.chars().count() > NAME_MAX {
         return Err(Status::invalid_argument(format!("Name: at most {NAME_MAX} characters")).into());
     }
-    if !query.is_empty() && load(&api, &namespace).await?.len() >= VIEWS_MAX {
+    let views = load(&api, &namespace).await?;
+    if !query.is_empty() && views.get(name).is_some_and(|other| other != query) {
+        return Err(Status::already_exists(format!(
+            "Name: there is a view {name}. Choose another name, or remove that view first."
+        ))
+        .into());
+    }
+    if !query.is_empty() && views.len() >= VIEWS_MAX {
         return Err(
             Status::resource_exhausted(format!("A namespace can have {VIEWS_MAX} views. Remove one first.")).into()
         );
