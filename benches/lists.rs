@@ -102,7 +102,7 @@ fn lists(criterion: &mut Criterion) {
 
     let mut group = criterion.benchmark_group(format!("{runs} closed runs"));
     group.sample_size(10);
-    let page = PageRequest { size: 50, after: &[], in_time: &|| true };
+    let page = PageRequest { size: 50, after: &[], in_time: &|| true, ahead_bytes: 0, as_of: None };
     for (name, query) in LISTS {
         let found = list(&shards, (&namespace, List::Workflows), query, &page).expect("a page").executions.len();
         group.bench_function(format!("first page, {name} ({found})"), |bencher| {

@@ -197,7 +197,7 @@ fn lists(criterion: &mut Criterion) {
     let rows = shard.store.read_view();
     let shards: [&dyn Kv; 1] = [&rows];
     let mut group = criterion.benchmark_group(format!("{WORKFLOWS} workflows"));
-    let page = PageRequest { size: 100, after: &[], in_time: &|| true };
+    let page = PageRequest { size: 100, after: &[], in_time: &|| true, ahead_bytes: 0, as_of: None };
     for (name, query) in
         [("first 100", ""), ("100 closed", "ExecutionStatus = 'Completed'"), ("one id", "WorkflowId = 'w77'")]
     {

@@ -10,6 +10,7 @@ use everstep_archive::CurrentArchive;
 use everstep_auth::{Access, Authentication, Grant, Refusal};
 use everstep_base::audit::{self, AuditLog};
 use everstep_base::config::{Config, LiveConfig};
+use everstep_base::kept::KeptLists;
 use everstep_base::listener::Client;
 use everstep_base::telemetry::requests::name_namespace;
 use everstep_base::token::{QueryRef, TokenKind, Tokens, as_text, bad_task_token};
@@ -70,6 +71,7 @@ pub struct Frontend {
     pub config: Arc<Config>,
     pub live: Arc<LiveConfig>,
     pub memory: Arc<Memory>,
+    pub kept_lists: KeptLists<everstep_reads::unsent::Unsent>,
     pub quotas: Quotas,
     pub admission: Admission,
     pub stored_usage: StoredUsage,
@@ -95,6 +97,7 @@ impl Frontend {
             matching,
             archive,
             config,
+            kept_lists: KeptLists::new(memory.bytes),
             memory,
             quotas,
             admission: Admission::default(),

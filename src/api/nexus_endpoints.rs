@@ -97,7 +97,8 @@ pub async fn list(
     if let Some(last) = found.last().map(name)
         && !tables::endpoints_after(&rows, last, 1)?.is_empty()
     {
-        page.next_page_token = tokens.seal(TokenKind::ListPage, "", &ListPage { after: last.to_owned().into() });
+        page.next_page_token =
+            tokens.seal(TokenKind::ListPage, "", &ListPage { after: last.to_owned().into(), as_of: None });
     }
     page.endpoints.extend(found.into_iter().map(shown));
     Ok(page)

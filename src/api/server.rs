@@ -46,6 +46,9 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum size of a response. It is generous because a history page holds up to 256 event batches, each limited only
 /// by the size of its events.
 const ANSWER_BYTES_MAX: usize = 512 << 20;
+const WORKFLOW_SERVICE: &str = "/temporal.api.workflowservice.v1.WorkflowService/";
+/// An imported event may be as large as the largest request that a live setting allows.
+const IMPORT_BYTES_MIN: usize = 49 << 20;
 /// How much larger than a request an imported event may be, because the source has added to what a client had sent.
 const MIGRATION_OVERHEAD_BYTES: usize = 1 << 20;
 
@@ -64,18 +67,28 @@ pub async fn serve(
 
     let routes = routes(&parts, frontend.clone(), seen)?;
     let (shared, authorization) = (frontend.clone(), Authorization::new(&parts));
-    let completion_bytes = parts.config.limits.completion_bytes().max(parts.config.frontend.message_bytes_max);
-    let completions = Routes::new(workflow_service(frontend.clone(), completion_bytes)).prepare();
+    let workflow = WorkflowServiceServer::new(WorkflowService::new(frontend.clone()))
+        .accept_compressed(CompressionEncoding::Gzip)
+        .max_encoding_message_size(ANSWER_BYTES_MAX);
     let routed = tower::service_fn(move |request: ::http::Request<_>| {
         if let Err(refusal) = same_cluster::require(&shared, request.headers()) {
             return ready(Ok(refusal.into_http())).boxed();
         }
-        let (routes, bytes_max) = match request.uri().path().ends_with(".WorkflowService/RespondWorkflowTaskCompleted")
-        {
-            true => (&completions, completion_bytes),
-            false => (&routes, shared.config.frontend.message_bytes_max),
+        // The limits of this service are live settings, so it is not among the routes.
+        let limits = shared.live.message_limits();
+        let bytes_max = match request.uri().path().strip_prefix(WORKFLOW_SERVICE) {
+            Some("RespondWorkflowTaskCompleted") => limits.completion_bytes,
+            Some(_) => limits.request_bytes,
+            None => {
+                return memory::route(
+                    routes.clone(),
+                    shared.clone(),
+                    request,
+                    shared.config.frontend.message_bytes_max,
+                );
+            }
         };
-        memory::route(routes.clone(), shared.clone(), request, bytes_max)
+        memory::route(workflow.clone().max_decoding_message_size(bytes_max), shared.clone(), request, bytes_max)
     });
     let interceptor = InterceptorLayer { authorization: authorization.clone() };
     let service = MetricsLayer::default().layer(interceptor.layer(routed));
@@ -122,18 +135,10 @@ async fn update_health(parts: &ApiParts, mut serving: watch::Receiver<bool>, hea
     }
 }
 
-fn workflow_service(frontend: Arc<Frontend>, bytes_max: usize) -> WorkflowServiceServer<WorkflowService> {
-    WorkflowServiceServer::new(WorkflowService::new(frontend))
-        .accept_compressed(CompressionEncoding::Gzip)
-        .max_decoding_message_size(bytes_max)
-        .max_encoding_message_size(ANSWER_BYTES_MAX)
-}
-
 fn routes(parts: &ApiParts, frontend: Arc<Frontend>, serving: watch::Receiver<bool>) -> anyhow::Result<Routes> {
     let message_bytes_max = parts.config.frontend.message_bytes_max;
-    let workflow = workflow_service(frontend.clone(), message_bytes_max);
     let migration = MigrationServiceServer::new(MigrationService(frontend.clone()))
-        .max_decoding_message_size(message_bytes_max.saturating_add(MIGRATION_OVERHEAD_BYTES));
+        .max_decoding_message_size(message_bytes_max.max(IMPORT_BYTES_MIN).saturating_add(MIGRATION_OVERHEAD_BYTES));
     let concurrency = ConcurrencyServiceServer::new(ConcurrencyService { frontend: frontend.clone() })
         .max_decoding_message_size(message_bytes_max);
     let archive = ArchiveServiceServer::new(ArchiveService { frontend: frontend.clone() })
@@ -146,7 +151,6 @@ fn routes(parts: &ApiParts, frontend: Arc<Frontend>, serving: watch::Receiver<bo
     let reflection = || Reflection::configure().register_encoded_file_descriptor_set(proto::PUBLIC_DESCRIPTORS);
     let mut routes = Routes::builder();
     routes
-        .add_service(workflow)
         .add_service(operator)
         .add_service(migration)
         .add_service(concurrency)

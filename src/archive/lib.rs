@@ -19,7 +19,6 @@ mod folders;
 mod gather;
 mod give_up;
 mod index;
-mod kept_matches;
 mod list;
 mod lost;
 mod new_file;
@@ -40,6 +39,7 @@ use std::time::Duration;
 use anyhow::Context;
 pub use current::CurrentArchive;
 pub use error::ArchiveError;
+use everstep_base::kept::KeptLists;
 use everstep_base::{boxed, config};
 use everstep_cluster::{Router, Server};
 pub use everstep_objectstore::patiently;
@@ -71,7 +71,7 @@ pub struct Archive {
     file_bytes: usize,
     opened: open::Opened,
     lists: Semaphore,
-    kept_matches: kept_matches::KeptMatches,
+    kept_matches: KeptLists<everstep_reads::archived::Matches>,
     large_heads: runs_file::LargeHeads,
     /// Each of these two is locked while a whole file may be in memory.
     uploading: Mutex<()>,
@@ -98,7 +98,7 @@ impl Archive {
             file_bytes,
             opened: open::Opened::new(memory_bytes / 16),
             lists: Semaphore::new(LISTS_MAX),
-            kept_matches: kept_matches::KeptMatches::new(memory_bytes / 32),
+            kept_matches: KeptLists::new(memory_bytes),
             large_heads: runs_file::LargeHeads::new(file_bytes),
             uploading: Mutex::default(),
             maintaining: Mutex::default(),

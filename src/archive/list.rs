@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use everstep_base::{blocking, boxed, clock};
+use everstep_base::{blocking, boxed, clock, kept};
 use everstep_cluster::{Consistency, Target};
 use everstep_reads::archived::{ArchivedPage, Matches};
 use everstep_reads::requests::{CountStubs, ListArchiveFiles, StubCount};
@@ -54,7 +54,8 @@ struct Scan<'a> {
 impl Scan<'_> {
     /// Collects the matches of the page, and maybe of later ones. From `hurry` on, it settles for a short page if it can.
     async fn run(&mut self, hurry: Instant) -> Result<Matches, ArchiveError> {
-        let (page, bytes_max) = (self.page, self.archive.kept_matches.list_bytes_max());
+        // There is room for at least two large pages.
+        let (page, bytes_max) = (self.page, self.archive.kept_matches.list_bytes_max().max(4 << 20));
         let (mut matches, mut batch_work) = (page.no_matches(bytes_max), page.size() + 8 * FILE_WORK);
         let (mut work, mut repeated_work) = (0, 0);
         while let Some(unread) = self.last_unread_close_time() {
@@ -171,14 +172,16 @@ impl Archive {
         deadline: Instant,
     ) -> Result<Page, ArchiveError> {
         let page = ArchivedPage::new(namespace, query, size_and_start, clock::now())?;
-        let id = blake3::hash(&[namespace.id.as_bytes(), page.list_id(), query.as_bytes()].concat());
+        // A list that begins after an erasure has another id.
+        let id = kept::list_id(&[namespace.id.as_bytes(), page.list_id(), query.as_bytes()]);
         let matches = match self.kept_matches.take(id).filter(|kept| page.is_within(kept)) {
             Some(kept) => kept,
             None => self.collect(namespace, &page, deadline).await?,
         };
         let finished = page.finish(&matches);
         if !finished.next.is_empty() {
-            self.kept_matches.keep(id, matches);
+            let bytes = matches.bytes();
+            self.kept_matches.keep(id, matches, bytes);
         }
         Ok(finished)
     }

@@ -137,8 +137,9 @@ impl Archive {
         read: impl FnOnce(&dyn Kv, &dyn Fn() -> bool) -> Result<T, statemachine::Fault> + Send + 'static,
     ) -> Result<T, ArchiveError> {
         let rows = self.router.directory.local(shard).ok_or(RouteError::Split)?;
-        let found =
-            self.router.run(Cost::Background, Instant::now() + READ_TIME, move |in_time| Ok(read(&rows, in_time)));
+        let found = self.router.run((Cost::Background, String::new()), Instant::now() + READ_TIME, move |in_time| {
+            Ok(read(&rows, in_time))
+        });
         found.await?.map_err(|fault| ArchiveError::Damaged(format!("cannot read the waiting runs: {fault}")))
     }
 

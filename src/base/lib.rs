@@ -9,6 +9,7 @@ pub mod clock;
 pub mod config;
 pub mod http_client;
 pub mod http_json;
+pub mod kept;
 pub mod listener;
 pub mod nexus;
 pub mod output;

@@ -38,7 +38,7 @@ impl Output {
     pub fn print(self, text: &str, json: &Value) -> anyhow::Result<()> {
         match self.is_json() {
             true => print(&format!("{json:#}\n")),
-            false => print(text),
+            false => print(&Vec::from_iter(text.split('\n').map(printable)).join("\n")),
         }
     }
 
@@ -63,4 +63,11 @@ pub fn print(text: &str) -> anyhow::Result<()> {
         Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(error).context("cannot write to standard output"),
         _ => Ok(()),
     }
+}
+
+/// Escapes the control characters in a text from a user, which a terminal would otherwise interpret.
+pub fn printable(text: &str) -> String {
+    let escaped =
+        |letter: char| if letter.is_control() { letter.escape_debug().to_string() } else { letter.to_string() };
+    text.chars().map(escaped).collect()
 }

@@ -51,6 +51,9 @@ proto::impl_message!(QueryRef);
 pub struct ListPage {
     #[prost(bytes = "bytes", tag = "1")]
     pub after: Bytes,
+    /// The time of the list's first page.
+    #[prost(int64, optional, tag = "2")]
+    pub as_of: Option<i64>,
 }
 proto::impl_message!(ListPage);
 

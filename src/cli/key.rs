@@ -9,6 +9,7 @@ use clap::Subcommand;
 use everstep_auth::ApiKey;
 use everstep_base::config::{Permission, duration};
 use everstep_base::output::Output;
+use everstep_base::output::printable;
 use proto::everstep::admin::v1::admin_client::AdminClient;
 use proto::everstep::admin::v1::{CreateKeyRequest, ListKeysRequest, ListQuarantinedRequest, RevokeKeyRequest};
 use proto::everstep::key::v1::Key;
@@ -136,9 +137,8 @@ fn to_table(keys: &[Key]) -> String {
     let mut table = format!("{:<16}  {:<20}  {:<20}  {}\n", "ID", "EXPIRES", "NAME", "PERMISSIONS");
     for key in keys {
         let expires = date(key.expires).unwrap_or_else(|| "never".into());
-        // A name may contain control characters, which would reach the terminal.
-        let name: String = key.name.chars().filter(|letter| !letter.is_control()).collect();
-        let _ = writeln!(table, "{:<16}  {expires:<20}  {name:<20}  {}", key.id, key.permissions.join(" "));
+        let [name, permissions] = [&key.name, &key.permissions.join(" ")].map(|text| printable(text));
+        let _ = writeln!(table, "{:<16}  {expires:<20}  {name:<20}  {permissions}", key.id);
     }
     table
 }

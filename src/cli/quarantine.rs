@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{anyhow, bail};
 use clap::Subcommand;
 use everstep_base::output::Output;
+use everstep_base::output::printable;
 use futures::{StreamExt, TryStreamExt, stream};
 use proto::everstep::admin::v1::admin_client::AdminClient;
 use proto::everstep::admin::v1::{ListQuarantinedRequest, Quarantined, ReleaseQuarantinedRequest};
@@ -217,13 +218,6 @@ pub(super) fn to_table(all: &[Quarantined]) -> String {
         rows.push(cells.map(printable).to_vec());
     }
     table(&rows)
-}
-
-/// Escapes control characters, which a terminal would otherwise interpret.
-fn printable(text: &str) -> String {
-    text.chars()
-        .map(|letter| if letter.is_control() { letter.escape_default().to_string() } else { letter.to_string() })
-        .collect()
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! Keeps a data shard's fences in step with the concurrency limits in the system shard.
+//! Keeps a data shard's fences in step with the concurrency limits in the system shard, and finds the work that was running before
+//! them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,8 +8,8 @@ use std::time::Duration;
 use everstep_base::blocking;
 use everstep_cluster::{Router, SYSTEM_SHARD, Target};
 use statemachine::concurrency::op::Kind;
-use statemachine::concurrency::{self, CopyTypes, limits, queue_key};
-use statemachine::op::Op;
+use statemachine::concurrency::{self, Adopt, CopyTypes, Fence, adopt, limits, queue_key};
+use statemachine::op::{Op, answer};
 use statemachine::system::queue_config::key_of;
 use statemachine::{Fault, Kv, QueueKey, Rule, tables};
 use tokio::time::Instant;
@@ -17,7 +18,46 @@ use crate::limits::{CHECK_INTERVAL, RECHECK_DELAY};
 use crate::passes::{CALL_TIMEOUT, Interrupted};
 
 /// Returns the time until the next comparison.
-pub(crate) async fn copy_if_different(shard: u32, router: &Arc<Router>) -> Result<Duration, Interrupted> {
+pub(crate) async fn update(shard: u32, router: &Arc<Router>) -> Result<Duration, Interrupted> {
+    let wait = copy_if_different(shard, router).await?;
+    let fences = router.directory.local(shard).map(|own| blocking::in_place(|| tables::fences(&own))).transpose()?;
+    for fence in fences.into_iter().flatten().filter(|fence| fence.is_adopting) {
+        adopt_running_work(shard, router, &fence).await?;
+    }
+    Ok(wait)
+}
+
+async fn adopt_running_work(shard: u32, router: &Arc<Router>, fence: &Fence) -> Result<(), Interrupted> {
+    let Some(queue) = queue_key(fence.queue.as_ref()) else { return Ok(()) };
+    let deadline = || Instant::now() + CALL_TIMEOUT;
+    let propose = async |adoptees, is_finished| {
+        let adopt = Kind::Adopt(Adopt { version: fence.version, adoptees, is_finished });
+        let op = Op { kind: Some(concurrency::to_op(&queue, adopt)) };
+        let committed = router.propose(Target::Shard(shard), op, deadline()).await?;
+        Ok::<_, Interrupted>(matches!(committed.answer.kind, Some(answer::Kind::Done(_))))
+    };
+    for list in adopt::lists_of(&queue) {
+        let mut after = None;
+        loop {
+            let own = router.read(Target::Shard(shard), deadline()).await?;
+            if tables::fence(&own, &queue)?.as_ref() != Some(fence) {
+                return Ok(());
+            }
+            let (found, next) = blocking::in_place(|| adopt::search(&own, (&queue, fence), *list, after.as_deref()))?;
+            drop(own);
+            match (found.is_empty(), next) {
+                (true, None) => break,
+                (true, next) => after = next,
+                // A shard that refuses the op, such as a sealed one, gets it again in the next pass.
+                (false, _) if !propose(found.clone(), false).await? => return Ok(()),
+                (false, _) => {}
+            }
+        }
+    }
+    propose(Vec::new(), true).await.map(drop)
+}
+
+async fn copy_if_different(shard: u32, router: &Arc<Router>) -> Result<Duration, Interrupted> {
     let local = router.directory.local(shard).zip(router.directory.local(SYSTEM_SHARD));
     let local = local.map(|(own, system)| differences(&own, &system)).transpose()?;
     if !router.directory.format().has(Rule::KeyConcurrency) || local.is_some_and(|copies| copies.is_empty()) {

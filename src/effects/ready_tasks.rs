@@ -126,12 +126,7 @@ pub(super) fn task_of_row(key: &ReadyKey, row: &state::ReadyTask) -> Task {
 pub(super) fn ready_task(queue: QueueKey, task: TaskRef, sticky: bool, priority: Option<&Priority>) -> Task {
     let (key, weight) = priority.filter(|_| !sticky).map_or(("", 0.0), |it| (&it.fairness_key, it.fairness_weight));
     let lane = if task.awaits_place { lane::name(&task.workflow_type, key) } else { key.into() };
-    Task::ready(queue, task, sticky).with_fairness(lane, fairness_weight(weight))
-}
-
-/// Returns the effective fairness weight: in the API, 0 stands for the default weight of 1.
-fn fairness_weight(weight: f32) -> f32 {
-    if weight > 0.0 { weight } else { 1.0 }
+    Task::ready(queue, task, sticky).with_fairness(lane, weight)
 }
 
 #[cfg(test)]

@@ -20,7 +20,7 @@ use super::lane_pages::merge_pages;
 use super::turns::{Turn, Turns};
 use super::types::{LaneKey, Place, Task};
 
-/// Virtual time between two turns of a lane with weight 1. Other lanes divide it by their weight (0.001 to 1000).
+/// Virtual time between two turns of a lane with weight 1. Other lanes divide it by their weight.
 const STRIDE: f64 = 1e9;
 
 /// A request for up to `max` tasks of one lane from the ready tables, starting at position `from`.
@@ -80,7 +80,7 @@ impl Lane {
     }
 
     fn stride(&self) -> u128 {
-        (STRIDE / f64::from(self.weight).clamp(0.001, 1000.0)) as u128
+        (STRIDE / f64::from(self.weight)) as u128
     }
 
     fn leave_from(&mut self, place: Place) {

@@ -14,7 +14,7 @@ use super::service::Matching;
 /// Timeout for RPCs to peers, except long polls.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum message size. A query's answer may be as large as a client's message.
-pub const MESSAGE_BYTES_MAX: usize = 16 << 20;
+pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
 /// A request from one node's matching service to another's.
 #[derive(Debug, Clone)]

@@ -153,7 +153,7 @@ impl Core {
     /// * A poll with `more_urgent_than` checks a normal queue on behalf of a sticky poll. It takes the next task only
     ///   if that task is urgent enough, and never parks.
     /// * A local poll takes a task that a proposal has already started for its worker (see `expected_polls`). Such a
-    ///   task goes before the backlog: if it stays unclaimed, it is returned and its workflow's history gets a timeout.
+    ///   task goes before the backlog: if it stays unclaimed, it has to be returned.
     /// * The poll takes the backlog's next task, if that task is in memory and the rate limits allow it. Only the home
     ///   has a backlog.
     /// * Otherwise the poller is parked, and its result comes later as an [`Output::Serve`]. If the home is another

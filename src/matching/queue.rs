@@ -249,6 +249,10 @@ impl Queue {
         if !self.rate_limits.allows(now) || !self.rate_limits.allows_lane(now, &task.lane(), task.fairness_weight) {
             return false;
         }
+        // A poller has been waiting, so it was a limit that held the task back.
+        if self.rate_limits.is_limited() && self.parked() > 0 {
+            return false;
+        }
         let late = |ready_time: i64| ready_time + POLLERS_WANTED_AFTER < time;
         let behind = late(task.ready_time) || self.backlog.next_ready_time().is_some_and(late);
         if !behind && (self.parked() > 0 || self.added.rate(now) <= self.dispatched.rate(now) * 1.2) {

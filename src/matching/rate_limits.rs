@@ -168,8 +168,11 @@ impl RateLimits {
         queue.max(keys)
     }
 
-    /// Returns the configured weight of the task's fairness key, or else the weight that came with the task.
+    /// Returns the effective weight of a task, for its turns and its rate alike: the configured weight of its fairness key, or
+    /// else its own, within Temporal's bounds. In the API, 0 stands for the default weight of 1.
     pub(super) fn weight(&self, task: &Task) -> f32 {
-        self.settings.weights.get(lane::fairness_key(&task.fairness_key)).copied().unwrap_or(task.fairness_weight)
+        let configured = self.settings.weights.get(lane::fairness_key(&task.fairness_key)).copied();
+        let weight = configured.unwrap_or(task.fairness_weight);
+        if weight > 0.0 { weight.clamp(0.001, 1000.0) } else { 1.0 }
     }
 }

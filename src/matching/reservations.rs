@@ -118,7 +118,8 @@ impl Core {
         let id = self.new_reservation_id() | EXPECTED;
         // The poll has not arrived, so it has no request id yet. Each task start needs a unique one, which
         // histories show as a UUID like all others.
-        let poller = op::Poller { request_id: uuid::Uuid::from_u64_pair(0, id).to_string(), ..worker.clone() };
+        let request_id = uuid::Uuid::from_u64_pair(0, id).to_string();
+        let poller = op::Poller { request_id, is_expected: true, ..worker.clone() };
         let task = waiting.as_ref().map(|waiting| waiting.task.clone());
         self.reservations.insert(id, Reserved { queue: key.clone(), holder: Holder::Expected(worker.into()), waiting });
         Reservation { id, queue: key.clone(), poller, task }

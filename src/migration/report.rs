@@ -1,5 +1,6 @@
 //! The result of a step of a migration, as text or JSON.
 
+use everstep_base::output::printable;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
@@ -42,10 +43,6 @@ impl std::fmt::Display for Problem {
         let prefix = if self.uncertain { "uncertain: " } else { "" };
         write!(formatter, "{prefix}{} {:?}{run}: {}", self.kind, self.id, printable(&self.reason))
     }
-}
-
-pub fn printable(text: &str) -> String {
-    text.chars().flat_map(|c| if c.is_control() { c.escape_debug().collect() } else { vec![c] }).collect()
 }
 
 #[derive(Debug, Default, Serialize)]

@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use anyhow::ensure;
 
 use crate::records::Records;
-use crate::report::printable;
 use crate::server::Server;
+use everstep_base::output::printable;
 
 const RECORDS: Records = Records("everstep-uncertain");
 /// Maximum number of findings that a command records. It prints all.

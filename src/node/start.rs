@@ -76,19 +76,21 @@ async fn run_until_stopped(config: Config, plan: Bootstrap, stop: &CancellationT
 /// Returns true if the node has ended because another one has taken its place on this machine, and the cluster has all its writes.
 /// Fails if it may have the only copy of some.
 async fn has_successor(config: &Config, error: &anyhow::Error) -> anyhow::Result<bool> {
-    let directory = &config.data_dir;
-    let is_confirmed = if error.is::<Removed>() {
-        Some(lifecycle::refuse_only_copy(&neighbours(config)?, directory).await?)
-    } else if matches!(error.downcast_ref(), Some(BootstrapError::Refused(_))) && identity::has_replicas(directory)? {
-        // A cluster that has forgotten this node may have given its id to another one.
-        lifecycle::check_if_obsolete(&neighbours(config)?, directory).await?
-    } else {
-        None
+    let (directory, is_removed) = (&config.data_dir, error.is::<Removed>());
+    // A cluster that has forgotten this node may have given its id to another one.
+    let is_refused = matches!(error.downcast_ref(), Some(BootstrapError::Refused(_)));
+    if !(is_removed || is_refused && identity::has_replicas(directory)?) {
+        return Ok(false);
+    }
+    let neighbours = neighbours(config)?;
+    let is_confirmed = match is_removed {
+        true => Some(lifecycle::refuse_only_copy(&neighbours, directory).await?),
+        false => lifecycle::check_if_obsolete(&neighbours, directory).await?,
     };
     if is_confirmed == Some(false) {
         tracing::warn!("no member has confirmed that it has this node's writes; start the node again to ask again");
     }
-    Ok(is_confirmed == Some(true) && lifecycle::is_superseded(&neighbours(config)?, directory).await?)
+    Ok(is_confirmed == Some(true) && lifecycle::is_superseded(&neighbours, directory).await?)
 }
 
 pub(crate) fn name_removal(error: anyhow::Error) -> anyhow::Error {

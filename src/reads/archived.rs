@@ -15,11 +15,11 @@ use statemachine::state::update::Stage;
 use statemachine::state::{Namespace, Update};
 use statemachine::tables::{self, List};
 use statemachine::time::nanos_of_timestamp;
-use statemachine::{Kv, Reject, Txn};
+use statemachine::{Kv, Reject, Txn, rfc3339};
 
 use crate::Decided;
 use crate::describe::resolve;
-use crate::page::{Merge, PAGE_BYTES_MAX, Page, entries_max};
+use crate::page::{Limit, Merge, PAGE_BYTES_MAX, Page, entries_max};
 use crate::query::{Comparison, Field, Filter, Query, Record, System, Times};
 use crate::requests::{GetUpdate, Read, UpdateProgress};
 use crate::search_attributes::Value;
@@ -135,7 +135,7 @@ impl<'a> ArchivedPage<'a> {
             match filter {
                 Filter::And(parts) => parts.iter().map(last_start).fold(i64::MAX, i64::min),
                 Filter::Compare(Field::System(System::StartTime), Equal | Less | LessEqual, Value::Time(time))
-                | Filter::Between(Field::System(System::StartTime), _, Value::Time(time)) => *time,
+                | Filter::Between(Field::System(System::StartTime), _, Value::Time(time)) => rfc3339::saturate(*time),
                 _ => i64::MAX,
             }
         }
@@ -228,8 +228,8 @@ impl<'a> ArchivedPage<'a> {
     pub fn finish(&self, matches: &Matches) -> Page {
         let (page, _) = self.page_of(matches);
         let last = page.last().map(|(last, _)| *last).filter(|last| matches.runs.keys().next_back() != Some(last));
-        let Self { namespace, query, entries, .. } = self;
-        let merge = Merge { namespace, list: List::Workflows, query, entries: *entries, in_time: &|| true };
+        let (Self { namespace, query, .. }, limit) = (self, Limit::of_page(0));
+        let merge = Merge { namespace, list: List::Workflows, query, limit, as_of: None, in_time: &|| true };
         let decode = |run: &[u8]| WorkflowExecutionInfo::decode(run).expect("it was encoded here");
         let executions = page.iter().map(|(_, run)| merge.shown(decode(run))).collect();
         Page { executions, next: last.or(matches.until.as_ref()).cloned().unwrap_or_default(), ..Page::default() }
@@ -239,7 +239,7 @@ impl<'a> ArchivedPage<'a> {
 /// Reads an update of an archived run. A record has no rows of updates, so this makes one from the history.
 pub fn update(rows: &dyn Kv, read: &GetUpdate) -> Decided<UpdateProgress> {
     let (key, run) = resolve(rows, &read.namespace_id, &read.workflow_id, &read.run_id)?;
-    let (mut with_row, mut next) = (Txn::new(rows), 1);
+    let (mut with_row, mut next, mut accepted_event_id) = (Txn::new(rows), 1, 0);
     while next < run.next_event_id
         && let Some(batch) = tables::read_batches(rows, key, next, run.next_event_id, 1)?.pop()
     {
@@ -255,8 +255,9 @@ pub fn update(rows: &dyn Kv, read: &GetUpdate) -> Decided<UpdateProgress> {
                 _ => continue,
             };
             if update_id == read.update_id {
-                let row =
-                    Update { update_id, stage: stage.into(), completed_event_id: event.event_id, ..Default::default() };
+                accepted_event_id = if stage == Stage::Accepted { event.event_id } else { accepted_event_id };
+                let (stage, completed_event_id) = (stage.into(), event.event_id);
+                let row = Update { update_id, stage, accepted_event_id, completed_event_id, ..Default::default() };
                 tables::put_update(&mut with_row, key, &row);
             }
         }

@@ -3,6 +3,8 @@
 use proto::temporal::api::activity::v1::ActivityOptions;
 use proto::temporal::api::common::v1::{ActivityType, RetryPolicy, WorkflowExecution, WorkflowType};
 use proto::temporal::api::enums::v1::{CallbackState, PendingActivityState, PendingWorkflowTaskState, TaskQueueKind};
+use proto::temporal::api::history::v1::history_event::Attributes;
+use proto::temporal::api::nexus::v1::PropagatedSerializationContext;
 use proto::temporal::api::taskqueue::v1::TaskQueue;
 use proto::temporal::api::workflow::v1::callback_info::trigger::Variant;
 use proto::temporal::api::workflow::v1::callback_info::{Trigger, UpdateWorkflowExecutionCompleted, WorkflowClosed};
@@ -20,7 +22,7 @@ use statemachine::tables::{self, RunKey};
 use statemachine::time::{SECOND, duration, duration_if_set, timestamp, timestamp_if_set};
 use statemachine::visibility::attributes::WAITS_FOR;
 use statemachine::workflow::keywords::keyword_payload;
-use statemachine::{Kv, Reject, state};
+use statemachine::{Fault, Kv, Reject, state};
 
 /// Go's zero time, which Temporal returns for a run without a timeout (golden scenarios).
 const YEAR_ONE: prost_types::Timestamp = prost_types::Timestamp { seconds: -62_135_596_800, nanos: 0 };
@@ -72,7 +74,25 @@ pub fn describe(
         pending_workflow_task: run.task.as_ref().filter(|_| run.close_time == 0).map(pending_task),
         callbacks: callbacks(kv, key, &run)?,
         pending_nexus_operations: super::nexus::pending(kv, key, &run)?,
-        workflow_extended_info: Some(extended_info(&run)),
+        workflow_extended_info: Some(WorkflowExecutionExtendedInfo {
+            propagated_nexus_serialization_context: serialization_context(kv, key, &run)?,
+            ..extended_info(&run)
+        }),
+    })
+}
+
+/// Returns the context for which a run's worker encodes its results, if a Nexus handler has started it.
+pub fn serialization_context(
+    kv: &dyn Kv,
+    key: RunKey,
+    run: &state::Run,
+) -> Result<Option<PropagatedSerializationContext>, Fault> {
+    if run.lacks_serialization_context {
+        return Ok(None);
+    }
+    Ok(match tables::event(kv, key, 1)?.attributes {
+        Some(Attributes::WorkflowExecutionStartedEventAttributes(it)) => it.propagated_nexus_serialization_context,
+        _ => None,
     })
 }
 

@@ -40,15 +40,22 @@ pub enum Step {
 }
 
 /// Estimates a page's size before it is read.
-pub fn page_bytes(kv: &dyn Kv, namespace_id: &str, request: &Request) -> Decided<usize> {
+pub fn page_bytes(kv: &dyn Kv, namespace_id: &str, request: &Request, payload_bytes: usize) -> Decided<usize> {
     let (_, run) = find(kv, namespace_id, request)?;
-    // The last batch of a page may be as large as the rest.
-    Ok(usize::try_from(run.history_size).unwrap_or_default().min(2 * PAGE_BYTES_MAX))
+    // The last batch of a page may be as large as the rest, or as the largest payload.
+    Ok(usize::try_from(run.history_size)
+        .unwrap_or_default()
+        .min(payload_bytes.max(PAGE_BYTES_MAX).saturating_add(PAGE_BYTES_MAX)))
 }
 
 /// Reads the next page of a history, oldest event first.
 pub fn read(kv: &dyn Kv, namespace_id: &str, request: &Request) -> Decided<Step> {
     let (key, run) = find(kv, namespace_id, request)?;
+    read_of(kv, key, &run, request)
+}
+
+/// Like [`read`], for the run that [`find`] has returned.
+pub(crate) fn read_of(kv: &dyn Kv, key: RunKey, run: &state::Run, request: &Request) -> Decided<Step> {
     let open = run.close_time == 0;
     let token = |event_id| Token { run_id: run.run_id.clone(), event_id };
     let wait = |event_id| Step::Wait {
@@ -63,7 +70,7 @@ pub fn read(kv: &dyn Kv, namespace_id: &str, request: &Request) -> Decided<Step>
             (Status::Running | Status::Paused, true) => return Ok(wait(run.next_event_id)),
             (Status::Running, false) => {}
             // The last event of a paused run does not close it, but the CLI cannot describe the run without an event.
-            _ if request.raw => raw.push(last_batch(kv, key, &run)?),
+            _ if request.raw => raw.push(last_batch(kv, key, run)?),
             _ => {
                 let event = tables::event(kv, key, run.next_event_id - 1)?;
                 history.events.push(if request.follows_next_run { event } else { as_continued(event) });
@@ -75,10 +82,10 @@ pub fn read(kv: &dyn Kv, namespace_id: &str, request: &Request) -> Decided<Step>
     if first >= run.next_event_id && open && request.wait {
         return Ok(wait(first));
     }
-    let mut page = page(kv, key, &run, first, request.page_size)?;
+    let mut page = page(kv, key, run, first, request.page_size)?;
     let is_last = page.next_event_id >= run.next_event_id;
     let goes_on = open && request.wait;
-    let transient = if is_last && !goes_on && request.transient { transient_events(&run) } else { Vec::new() };
+    let transient = if is_last && !goes_on && request.transient { transient_events(run) } else { Vec::new() };
     let next = (!is_last || goes_on).then(|| token(page.next_event_id));
     if request.raw {
         if !transient.is_empty() {
@@ -137,17 +144,14 @@ pub fn query_history(
     Ok((page.into_history(), next))
 }
 
-/// Generates the events of the run's transient or speculative workflow task: Scheduled, and Started if a worker has the task.
-/// Returns none if there is no such task, or if an event written since then has taken its event id.
+/// Generates the unwritten events of the run's workflow task. Returns none if an event written since then has taken their id.
 pub fn transient_events(run: &state::Run) -> Vec<HistoryEvent> {
-    match &run.task {
-        Some(task) if task.scheduled_event_id == run.next_event_id => task::unwritten_events(run, task),
-        _ => Vec::new(),
-    }
+    let events = run.task.as_ref().map(|task| task::unwritten_events(run, task));
+    events.filter(|events| events.first().is_some_and(|first| first.event_id == run.next_event_id)).unwrap_or_default()
 }
 
 /// Finds the run that a request or its token names.
-fn find(kv: &dyn Kv, namespace_id: &str, request: &Request) -> Decided<(RunKey, Box<state::Run>)> {
+pub(crate) fn find(kv: &dyn Kv, namespace_id: &str, request: &Request) -> Decided<(RunKey, Box<state::Run>)> {
     let run_id = match &request.token {
         Some(token) if !request.run_id.is_empty() && request.run_id != token.run_id => {
             let why = "RunId in the request does not match the NextPageToken.";

@@ -199,7 +199,7 @@ fn the_index_finds_the_same_records_as_a_full_scan() {
         for _ in 0..200 {
             let query = random.query();
             let page = |shards: &[&dyn Kv], size, after: &[u8]| -> Page {
-                list(shards, (&namespace, List::Workflows), &query, &PageRequest { size, after, in_time: &|| true })
+                list(shards, (&namespace, List::Workflows), &query, &PageRequest::new(size, after, &|| true))
                     .expect("a page")
             };
             let whole = page(&plain, 0, &[]).executions;
@@ -271,7 +271,7 @@ fn the_cost_of_a_lookup_depends_on_its_matches() {
         "StartTime > '1970-01-01T01:00:00Z'",
     ] {
         let kv = Counting { kv: &indexed[0], rows: 0.into() };
-        let page = PageRequest { size: 50, after: &[], in_time: &|| true };
+        let page = PageRequest::new(50, &[], &|| true);
         let found = list(&[&kv], (&namespace, List::Workflows), query, &page).expect("a page").executions.len();
         assert!(kv.rows.get() <= 40, "{query}: {} rows read for {found}", kv.rows.get());
     }

@@ -37,6 +37,7 @@ pub mod search_attributes;
 mod sorted;
 mod successor;
 pub mod trend;
+pub mod unsent;
 pub mod usage;
 pub mod visibility;
 

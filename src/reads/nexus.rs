@@ -8,6 +8,7 @@ use proto::temporal::api::enums::v1::{
     NexusOperationCancellationState as CancelState, PendingNexusOperationState as State,
 };
 use proto::temporal::api::failure::v1::Failure;
+use proto::temporal::api::nexus::v1::PropagatedSerializationContext;
 use proto::temporal::api::nexus::v1::{
     NexusOperationExecutionCancellationInfo, NexusOperationExecutionInfo, NexusOperationExecutionListInfo,
 };
@@ -156,13 +157,14 @@ fn result(outcome: Outcome) -> Result<Payload, Box<Failure>> {
 pub fn polled(execution: Execution) -> service::PollNexusOperationExecutionResponse {
     use service::poll_nexus_operation_execution_response::Outcome as Shown;
     let (stage, row) = (if execution.is_open() { Stage::Started } else { Stage::Closed }, execution.row);
-    let outcome = row.outcome.and_then(|outcome| outcome.kind);
+    let (outcome, called) = (row.outcome.and_then(|outcome| outcome.kind), row.operation.unwrap_or_default());
+    let (endpoint, service, operation) = (called.endpoint, called.service, called.operation);
     service::PollNexusOperationExecutionResponse {
         run_id: row.run_id,
         wait_stage: stage as i32,
-        operation_token: row.operation.unwrap_or_default().operation_token,
+        operation_token: called.operation_token,
         outcome: outcome.map(|outcome| result(outcome).map_or_else(|failure| Shown::Failure(*failure), Shown::Result)),
-        ..Default::default()
+        propagated_nexus_serialization_context: Some(PropagatedSerializationContext { endpoint, service, operation }),
     }
 }
 

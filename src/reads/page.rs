@@ -4,6 +4,9 @@
 //! furthest behind, until all shards have passed the end of the page, so that no shard reads far beyond it. A page ends
 //! when it is full, when there are no more records, or at the caller's deadline. In the last case it keeps only the
 //! matches before the position that all shards have reached, so that the next page skips nothing.
+//!
+//! A run moves in its list when it closes. So that the pages have it once, a run that has closed since the first page keeps the
+//! position that it had then.
 
 use std::collections::BTreeMap;
 
@@ -12,6 +15,7 @@ use proto::temporal::api::common::v1::Memo;
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use statemachine::reject::{Decided, code};
 use statemachine::tables::{List, ListId, Place, RunKey, VisibleKey};
+use statemachine::time::nanos_of_timestamp;
 use statemachine::{Kv, Reject, state};
 
 use super::postings::{FIRST, after, before};
@@ -32,6 +36,42 @@ pub struct PageRequest<'a> {
     pub after: &'a [u8],
     /// Returns false once the caller has disconnected or its deadline has passed.
     pub in_time: &'a dyn Fn() -> bool,
+    /// The time of the first page, if runs that close later are to keep their positions.
+    pub as_of: Option<i64>,
+    /// If this is not 0, a sorted list may return so many bytes instead of `size` entries.
+    pub ahead_bytes: usize,
+}
+
+impl<'a> PageRequest<'a> {
+    pub fn new(size: i32, after: &'a [u8], in_time: &'a dyn Fn() -> bool) -> Self {
+        Self { size, after, in_time, as_of: None, ahead_bytes: 0 }
+    }
+
+    /// Each page of a sorted list reads all matches, so it returns those of the next pages too. Most callers want only the first,
+    /// so that does it only if the order could be another one at the second.
+    pub(super) fn limit(&self, query: &Query) -> Limit {
+        match self.ahead_bytes > 0 && query.is_sorted() && (!self.after.is_empty() || query.may_reorder()) {
+            true => Limit { entries: usize::MAX / 2, bytes: self.ahead_bytes.max(PAGE_BYTES_MAX) },
+            false => Limit::of_page(self.size),
+        }
+    }
+}
+
+/// A page ends with the entry that reaches one of these.
+#[derive(Debug, Clone, Copy)]
+pub struct Limit {
+    pub(super) entries: usize,
+    pub(super) bytes: usize,
+}
+
+impl Limit {
+    pub fn of_page(size: i32) -> Self {
+        Self { entries: entries_max(size), bytes: PAGE_BYTES_MAX }
+    }
+
+    pub fn is_reached(self, entries: usize, bytes: usize) -> bool {
+        entries >= self.entries || bytes >= self.bytes
+    }
 }
 
 /// A page of a list. `next` is empty on the last page, and only the last page may be empty.
@@ -84,16 +124,14 @@ pub(super) fn entries_max(page_size: i32) -> usize {
 
 /// Merges pages of different shards that begin at the same position. The result ends no later than either of them, because
 /// the entries after a page's end are unknown.
-pub(super) fn merge_pages(mut one: Listed, other: Listed, page_size: i32) -> Listed {
+pub(super) fn merge_pages(mut one: Listed, other: Listed, limit: Limit) -> Listed {
     let next = [one.next, other.next].into_iter().filter(|next| !next.is_empty()).min().unwrap_or_default();
     one.entries.extend(other.entries);
     one.entries.retain(|entry| next.is_empty() || entry.next <= next);
     one.entries.sort_by_cached_key(|entry| entry.next.clone());
     let (mut entries, mut bytes) = (Vec::<Entry>::new(), 0);
     for entry in one.entries {
-        if let Some(last) =
-            entries.last().filter(|_| entries.len() == entries_max(page_size) || bytes >= PAGE_BYTES_MAX)
-        {
+        if let Some(last) = entries.last().filter(|_| limit.is_reached(entries.len(), bytes)) {
             return Listed { next: last.next.clone(), entries };
         }
         bytes += entry.encoded_len();
@@ -107,7 +145,8 @@ pub(super) struct Merge<'a> {
     pub(super) namespace: &'a state::Namespace,
     pub(super) list: List,
     pub(super) query: &'a Query,
-    pub(super) entries: usize,
+    pub(super) limit: Limit,
+    pub(super) as_of: Option<i64>,
     pub(super) in_time: &'a dyn Fn() -> bool,
 }
 
@@ -127,23 +166,23 @@ pub(super) struct Found<K> {
 }
 
 impl<K: Ord + Clone + AsRef<[u8]>> Found<K> {
-    /// Adds a match, and drops those that no longer fit into a page of `entries`.
-    pub(super) fn insert(&mut self, place: K, info: WorkflowExecutionInfo, entries: usize) {
+    /// Adds a match, and drops those that no longer fit into a page.
+    pub(super) fn insert(&mut self, place: K, info: WorkflowExecutionInfo, limit: Limit) {
         let bytes = info.encoded_len() + place.as_ref().len();
         self.bytes += bytes;
         self.bytes -= self.matches.insert(place, (info, bytes)).map_or(0, |(_, bytes)| bytes);
-        while self.is_full_without(2, entries) {
+        while self.is_full_without(2, limit) {
             self.pop();
         }
     }
 
-    pub(super) fn is_past_page(&self, place: &K, entries: usize) -> bool {
-        self.matches.last_key_value().is_some_and(|(last, _)| last < place) && self.is_full_without(1, entries)
+    pub(super) fn is_past_page(&self, place: &K, limit: Limit) -> bool {
+        self.matches.last_key_value().is_some_and(|(last, _)| last < place) && self.is_full_without(1, limit)
     }
 
     /// Drops the match beyond the page. Returns the page's last position if there was one.
-    pub(super) fn end_page(&mut self, entries: usize) -> Option<K> {
-        self.is_full_without(1, entries).then(|| self.pop()).and_then(|()| self.last())
+    pub(super) fn end_page(&mut self, limit: Limit) -> Option<K> {
+        self.is_full_without(1, limit).then(|| self.pop()).and_then(|()| self.last())
     }
 
     fn pop(&mut self) {
@@ -154,11 +193,10 @@ impl<K: Ord + Clone + AsRef<[u8]>> Found<K> {
         self.matches.last_key_value().map(|(place, _)| place.clone())
     }
 
-    /// Returns true if the matches, not counting the last `extra`, fill a page: by reaching `entries` or the size
-    /// limit.
-    fn is_full_without(&self, extra: usize, entries: usize) -> bool {
+    /// Returns true if the matches, not counting the last `extra`, fill a page: by their number or their size.
+    fn is_full_without(&self, extra: usize, limit: Limit) -> bool {
         let extra_bytes: usize = self.matches.values().rev().take(extra).map(|(_, bytes)| bytes).sum();
-        self.matches.len() >= entries + extra || self.bytes - extra_bytes >= PAGE_BYTES_MAX
+        limit.is_reached(self.matches.len().saturating_sub(extra), self.bytes - extra_bytes)
     }
 }
 
@@ -166,15 +204,18 @@ impl Merge<'_> {
     /// Builds the page that starts at `from`.
     pub(super) fn page(&self, shards: &[&dyn Kv], from: &Place) -> Decided<Page> {
         let list = self.list.id(&self.namespace.id);
-        let mut progress = Vec::with_capacity(shards.len());
+        let (mut progress, mut found) = (Vec::with_capacity(shards.len()), Found::<Place>::default());
+        let as_of = self.as_of.filter(|_| self.query.span().may_have_open_runs());
         for rows in shards {
-            let records = Records::new(*rows, list, self.query)?;
+            let mut records = Records::new(*rows, list, self.query)?;
+            if let Some(time) = as_of {
+                self.add_closed_since(records.split_off_closed_after(time), from, &mut found)?;
+            }
             progress.push(Progress { records, next: Some(*from) });
         }
-        let mut found = Found::<Place>::default();
         let mut last = None;
         while let Some((at, behind)) = furthest_behind(&mut progress) {
-            if found.is_past_page(&at, self.entries) {
+            if found.is_past_page(&at, self.limit) {
                 break;
             }
             if !(self.in_time)() {
@@ -190,7 +231,7 @@ impl Merge<'_> {
             }
             behind.next = behind.records.step(&at, &mut |place, info| self.add(&mut found, place, info))?;
         }
-        let last = found.end_page(self.entries).or(last);
+        let last = found.end_page(self.limit).or(last);
         let next = last.map(|place| token(&list, &place, self.query.now())).unwrap_or_default();
         let keys = found.matches.keys().map(RunKey::of_place).collect();
         let tokens = found.matches.keys().map(|place| token(&list, place, self.query.now())).collect();
@@ -202,11 +243,26 @@ impl Merge<'_> {
         })
     }
 
+    /// Adds the runs that have closed since the first page, at the positions that they had as open runs.
+    fn add_closed_since(&self, mut closed: Records<'_>, from: &Place, found: &mut Found<Place>) -> Decided<()> {
+        let is_among_closed_runs = from[0] != 0;
+        let is_complete = is_among_closed_runs
+            || closed.visit_all(self.in_time, &mut |place, info| {
+                let time = info.start_time.as_ref().map_or(0, nanos_of_timestamp);
+                let place = VisibleKey { list: [0; 16], closed: false, time, run: RunKey::of_place(&place) }.place();
+                if place >= *from {
+                    self.add(found, place, info);
+                }
+                true
+            })?;
+        if is_complete { Ok(()) } else { Err(out_of_time().into()) }
+    }
+
     /// Adds a match if it belongs to the page. Returns false if later records cannot belong to it.
     fn add(&self, found: &mut Found<Place>, place: Place, info: WorkflowExecutionInfo) -> bool {
-        let belongs = !found.is_past_page(&place, self.entries);
+        let belongs = !found.is_past_page(&place, self.limit);
         if belongs {
-            found.insert(place, info, self.entries);
+            found.insert(place, info, self.limit);
         }
         belongs
     }
@@ -259,7 +315,7 @@ mod tests {
             let (mut seen, mut page) = (Vec::new(), Listed::default());
             while seen.is_empty() || !page.next.is_empty() {
                 let parts = (0..).zip(sizes).map(|(shard, size)| of_shard(shard, &page.next, size));
-                page = parts.fold(Listed::default(), |all, part| merge_pages(all, part, 5));
+                page = parts.fold(Listed::default(), |all, part| merge_pages(all, part, Limit::of_page(5)));
                 assert!((1..=5).contains(&page.entries.len()));
                 seen.extend(page.entries.iter().map(|entry| entry.next[0]));
             }
@@ -277,10 +333,10 @@ mod tests {
                 found.insert(
                     place,
                     WorkflowExecutionInfo { task_queue: "q".repeat(*size), ..Default::default() },
-                    sizes.len(),
+                    Limit::of_page(sizes.len() as i32),
                 );
             }
-            found.is_full_without(1, 3)
+            found.is_full_without(1, Limit::of_page(3))
         };
         assert!(!full_without_one(&[1, 1, 1]) && full_without_one(&[1, 1, 1, 1]));
         assert!(!full_without_one(&[1, PAGE_BYTES_MAX]) && full_without_one(&[PAGE_BYTES_MAX, 1]));

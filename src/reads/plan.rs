@@ -168,7 +168,7 @@ fn posted<'v>(value: &'v Value<'_>) -> Option<Posted<'v>> {
         Value::Integer(number) => Posted::Number(*number as f64),
         Value::Float(number) => Posted::Number(*number),
         Value::Bool(truth) => Posted::Bool(*truth),
-        Value::Time(time) => Posted::Time(*time),
+        Value::Time(time) => Posted::Time(statemachine::rfc3339::saturate(*time)),
         Value::List(_) => return None,
     })
 }

@@ -7,7 +7,7 @@ use statemachine::{Fault, Kv, state};
 
 use super::plan::Plan;
 use super::postings::{FIRST, Next, Postings, after};
-use super::query::{Query, Record, Times};
+use super::query::{Query, Record, Span, Times};
 
 /// Maximum number of records read in one step.
 pub(super) const STEP_ROWS: usize = 1000;
@@ -29,6 +29,15 @@ impl<'a> Records<'a> {
         let span = query.span();
         let parts = [part(false, span.open), part(true, span.closed)].into_iter().flatten().collect();
         Ok(Self { rows, list, query, parts, plan: Plan::of(rows, &list, query)? })
+    }
+
+    /// Takes out the runs that have closed after a time, and returns them.
+    pub(super) fn split_off_closed_after(&mut self, time: i64) -> Self {
+        let Span { open, closed } = self.query.span();
+        let (until, after) =
+            (Times { to: closed.to.min(time), ..closed }, Times { from: closed.from.max(time + 1), ..closed });
+        self.parts = [part(false, open), part(true, until)].into_iter().flatten().collect();
+        Self { parts: part(true, after).into_iter().collect(), plan: self.plan.clone(), ..*self }
     }
 
     /// Returns the postings of the matching runs, split by status if `is_wanted`, so that they can be counted without

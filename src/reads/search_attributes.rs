@@ -54,7 +54,7 @@ pub enum Value<'v> {
     Integer(i64),
     Float(f64),
     Bool(bool),
-    Time(i64),
+    Time(i128),
     List(Vec<String>),
 }
 
@@ -93,7 +93,7 @@ fn scalar(item: &serde_json::Value, kind: Kind) -> Option<Value<'static>> {
         Kind::Int => item.as_i64().map(Value::Integer),
         Kind::Double => item.as_f64().map(Value::Float),
         Kind::Bool => item.as_bool().map(Value::Bool),
-        Kind::Datetime => item.as_str().and_then(rfc3339::nanos).map(Value::Time),
+        Kind::Datetime => item.as_str().and_then(rfc3339::exact_nanos).map(Value::Time),
         Kind::KeywordList | Kind::Unspecified => None,
     }
 }

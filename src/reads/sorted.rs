@@ -1,11 +1,14 @@
 //! Builds one page of a list with an ORDER BY. It reads all matches, and keeps only the best page of them, so a page is
-//! either exact or an error.
+//! either exact or an error. A run that has closed since the first page is sorted as an open one.
 //!
 //! A page token is `TAG`, the value of `NOW()`, the order, the sort key and the run's key. The tokens of a list sort like
 //! its entries.
 
+use proto::temporal::api::enums::v1::WorkflowExecutionStatus as Status;
+use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use statemachine::reject::Decided;
 use statemachine::tables::RunKey;
+use statemachine::time::nanos_of_timestamp;
 use statemachine::{Kv, Reject};
 
 use crate::page::{Found, Merge, Page};
@@ -23,6 +26,15 @@ pub(crate) fn time_in(token: &[u8]) -> Option<i64> {
 }
 
 impl Merge<'_> {
+    /// Returns a run as it was at the first page, if it has closed since.
+    fn as_open(&self, info: &WorkflowExecutionInfo) -> Option<WorkflowExecutionInfo> {
+        (nanos_of_timestamp(info.close_time.as_ref()?) > self.as_of?).then(|| WorkflowExecutionInfo {
+            close_time: None,
+            status: Status::Running.into(),
+            ..info.clone()
+        })
+    }
+
     pub(crate) fn sorted_page(&self, shards: &[&dyn Kv], after: &[u8]) -> Decided<Page> {
         let prefix =
             [TAG, &self.query.now().unwrap_or_default().to_be_bytes(), self.query.order_id().as_bytes()].concat();
@@ -35,10 +47,10 @@ impl Merge<'_> {
                 self.in_time,
                 &mut |place, info| {
                     token.clone_from(&prefix);
-                    self.query.write_sort_key(&Record(&info), &mut token);
+                    self.query.write_sort_key(&Record(self.as_open(&info).as_ref().unwrap_or(&info)), &mut token);
                     token.extend(&place[place.len() - RUN_KEY_BYTES..]);
-                    if token.as_slice() > after && !found.is_past_page(&token, self.entries) {
-                        found.insert(token.clone(), info, self.entries);
+                    if token.as_slice() > after && !found.is_past_page(&token, self.limit) {
+                        found.insert(token.clone(), info, self.limit);
                     }
                     true
                 },
@@ -47,7 +59,7 @@ impl Merge<'_> {
                 return Err(crate::page::out_of_time().into());
             }
         }
-        let next = found.end_page(self.entries).unwrap_or_default();
+        let next = found.end_page(self.limit).unwrap_or_default();
         let (tokens, executions): (Vec<_>, _) =
             found.matches.into_iter().map(|(token, (info, _))| (token, self.shown(info))).unzip();
         let keys = tokens.iter().filter_map(|token| token.last_chunk()).map(RunKey::of_place).collect();

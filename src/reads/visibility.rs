@@ -18,8 +18,8 @@ use statemachine::time::nanos_of_timestamp;
 use statemachine::{Kv, Reject, state};
 
 pub use super::count::{count, to_response};
-use super::page::{Merge, entries_max, start_of_page};
-pub use super::page::{Page, PageRequest};
+pub use super::page::{Limit, Page, PageRequest};
+use super::page::{Merge, start_of_page};
 use super::query::{Comparison, Field, Filter, Query, System};
 use super::search_attributes::Value;
 
@@ -105,7 +105,7 @@ fn within(system: System, filter: Option<&StartTimeFilter>) -> Result<Vec<Filter
         let why = "EarliestTime in StartTimeFilter should not be larger than LatestTime.";
         return Err(Reject::invalid_argument(why));
     }
-    let bound = |comparison, time| Filter::Compare(Field::System(system), comparison, Value::Time(time));
+    let bound = |comparison, time: i64| Filter::Compare(Field::System(system), comparison, Value::Time(time.into()));
     let from = earliest.map(|time| bound(Comparison::GreaterEqual, time));
     let to = latest.map(|time| bound(Comparison::LessEqual, time));
     Ok(from.into_iter().chain(to).collect())
@@ -118,7 +118,7 @@ pub fn page_of(
     query: &Query,
     page: &PageRequest<'_>,
 ) -> Decided<Page> {
-    let merge = Merge { namespace, list, query, entries: entries_max(page.size), in_time: page.in_time };
+    let merge = Merge { namespace, list, query, limit: page.limit(query), as_of: page.as_of, in_time: page.in_time };
     if query.is_sorted() {
         return merge.sorted_page(shards, page.after);
     }

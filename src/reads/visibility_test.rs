@@ -78,7 +78,7 @@ fn ids(executions: &[WorkflowExecutionInfo]) -> Vec<String> {
 }
 
 fn asked(size: i32, after: &[u8]) -> PageRequest<'_> {
-    PageRequest { size, after, in_time: &|| true }
+    PageRequest::new(size, after, &|| true)
 }
 
 fn all_pages(shards: &[MemoryKv], query: &str, size: i32) -> Vec<Vec<String>> {
@@ -168,7 +168,7 @@ fn after_the_deadline_a_list_returns_earlier_matches_or_an_error() {
     let in_time = || steps_left.replace(steps_left.get() - 1) > 0;
     let ask = |steps: i32, query: &str, after: &[u8]| {
         steps_left.set(steps);
-        list(&views(&shards), (&namespace, List::Workflows), query, &PageRequest { size: 0, after, in_time: &in_time })
+        list(&views(&shards), (&namespace, List::Workflows), query, &PageRequest::new(0, after, &in_time))
     };
     assert!(refusal(ask(3, "WorkflowId = 'w200'", &[])).contains("use a longer timeout"));
     assert_eq!(ids(&ask(4, "WorkflowId = 'w200'", &[]).expect("it is found").executions), ["w200"]);

@@ -294,6 +294,30 @@ rules! {
     ArchiveFileSummaries since V5;
     /// An op on a run that is only in the archive is refused with that reason.
     ArchivedRunsAreNamed since V5;
+
+    // Temporal 1.33
+    /// A repeated signal-with-start returns the run that has its signal, also if that run has closed, and says whether it started it.
+    SignalWithStartIsRepeatable since V5;
+    /// A signal-with-start does not end the backoff of a continue-as-new.
+    SignalWithStartKeepsBackoff since V5;
+    /// The request to cancel an activity has the metadata and the event groups of its command.
+    ActivityCancelHasExtras since V5;
+    /// A Datetime attribute is refused unless lists can compare it, as on Temporal.
+    TimesMustCompare since V5;
+    /// A run's row says whether its first event lacks a serialization context.
+    SerializationContextIsNoted since V5;
+    /// A workflow task that starts for an expected poll gets its Started event later, so that it can return without a trace.
+    ExpectedPollsLeaveNoTrace since V5;
+
+    // Concurrency limits
+    /// Work that is running when it gets its first limit takes places.
+    LimitsAdoptRunningWork since V5;
+    /// A run that is canceled while it waits for a place handles the request itself, so that SDKs can replay its history.
+    CanceledWaitersRun since V5;
+
+    // Batch operations
+    /// A batch can reset each run to before the step that made it fail.
+    BatchResetsFailedStep since V5;
 }
 
 /// A format version. A release freezes its newest format, so the first new rule after a release needs a new format.

@@ -8,9 +8,17 @@ use chrono::NaiveDate;
 
 use crate::time::SECOND;
 
-/// Parses an RFC 3339 time with a zone, as Go's time.RFC3339Nano does, and returns nanoseconds since the epoch. Times
-/// outside the 64-bit range (years 1677 to 2262) are clamped to it.
+/// Like [`exact_nanos`], but clamps times outside the 64-bit range (years 1677 to 2262) to it.
 pub fn nanos(text: &str) -> Option<i64> {
+    exact_nanos(text).map(saturate)
+}
+
+pub fn saturate(nanos: i128) -> i64 {
+    nanos.clamp(i64::MIN.into(), i64::MAX.into()) as i64
+}
+
+/// Parses an RFC 3339 time with a zone, as Go's time.RFC3339Nano does, and returns nanoseconds since the epoch.
+pub fn exact_nanos(text: &str) -> Option<i128> {
     let bytes = text.as_bytes();
     if !text.is_ascii() || bytes.len() < "2006-01-02T15:04:05Z".len() {
         return None;
@@ -24,8 +32,7 @@ pub fn nanos(text: &str) -> Option<i64> {
     let time = date.and_hms_opt(field(11, 13)?, field(14, 16)?, field(17, 19)?)?;
     let (fraction, zone) = fraction(text.get(19..)?)?;
     let seconds = time.and_utc().timestamp() - zone_seconds(zone)?;
-    let nanos = i128::from(seconds) * i128::from(SECOND) + i128::from(fraction);
-    Some(nanos.clamp(i128::from(i64::MIN), i128::from(i64::MAX)) as i64)
+    Some(i128::from(seconds) * i128::from(SECOND) + i128::from(fraction))
 }
 
 /// Parses a number that consists of digits only.

@@ -253,7 +253,8 @@ impl World {
                 };
                 let queue = queue_name(&self.queue(random), version.as_ref());
                 let deployment = versions::options(version);
-                let poller = Poller { identity: "parked".into(), request_id, deployment, ..Default::default() };
+                let (identity, is_expected) = ("parked".into(), request_id.ends_with(['0', '2', '4', '6', '8']));
+                let poller = Poller { identity, request_id, deployment, is_expected, ..Default::default() };
                 Reservation {
                     id: random.word(),
                     queue,

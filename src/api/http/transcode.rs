@@ -85,16 +85,16 @@ fn check_timeout(headers: &http::HeaderMap) -> Result<(), Status> {
     Call::new(request).deadline.map(drop).ok_or_else(|| Status::invalid_argument(invalid()))
 }
 
-/// Reads the HTTP body, and returns the RPC's request as a gRPC message. The memory of a large one is reserved in `kept`.
+/// Reads the HTTP body, and returns the RPC's request as a gRPC message. Its memory is reserved in `kept`.
 async fn receive(
     frontend: Arc<Frontend>,
     binding: &'static Binding,
     head: Parts,
     body: axum::body::Body,
-    kept: Arc<OnceLock<Option<Reservation>>>,
+    kept: Arc<OnceLock<Reservation>>,
 ) -> Result<Frame<Bytes>, Status> {
     let (memory, method, bytes_max) =
-        (&frontend.memory, binding.rpc.name(), frontend.config.frontend.message_bytes_max);
+        (&frontend.memory, binding.rpc.name(), frontend.live.message_limits().request_bytes);
     let (text, _reservation) = memory.receive_http(method, body, bytes_max).await?;
     let options = json::Options { shorthand: Style::of_body(&head.headers).shorthand, bytes_max, skips_unknown: false };
     let encoded = convert(text.len(), || binding.encode(&head.uri, &text, options))?;

@@ -35,10 +35,13 @@ impl Memory {
             if bytes >= LARGE_BYTES && reservation.is_none() {
                 // A body without `Content-Length` reserves the maximum.
                 let bytes = announced.unwrap_or(bytes_max);
-                reservation = Some(self.wait(self.pool_of(method), bytes, deadline).await?);
+                reservation = Some(self.wait(method, bytes, deadline).await?);
             }
             let late = |_| Status::deadline_exceeded("the request body did not arrive in time");
             let Some(frame) = timeout_at(deadline, body.frame()).await.map_err(late)? else {
+                if reservation.is_none() {
+                    reservation = Some(self.wait(method, received.len(), deadline).await?);
+                }
                 return Ok((received.freeze(), reservation));
             };
             let frame = frame.map_err(|error| Status::invalid_argument(format!("cannot read the body: {error}")))?;
@@ -46,9 +49,10 @@ impl Memory {
         }
     }
 
-    /// Charges a large request that is already in memory to its pool, without waiting.
-    pub(crate) fn count_request(&self, method: &str, bytes: usize) -> Option<Reservation> {
-        (bytes >= LARGE_BYTES).then(|| self.pool_of(method).charge(bytes))
+    /// Charges a request that is already in memory to its pool, without waiting.
+    pub(crate) fn count_request(&self, method: &str, bytes: usize) -> Reservation {
+        let (pool, bytes) = self.pool_of(method, bytes);
+        pool.charge(bytes)
     }
 }
 

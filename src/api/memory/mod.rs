@@ -1,9 +1,9 @@
-//! Backpressure for large gRPC messages, which bounds the memory that they use on their way through the API. A large
-//! message must reserve its size in a pool, and waits while the pool is full. Small messages never wait.
+//! Backpressure for gRPC messages, which bounds the memory that they use on their way through the API. A request must reserve
+//! its size in a pool, and waits while the pool is full.
 //!
-//! There are three pools: client requests, worker requests, and responses. Clients and workers need separate pools
-//! because a client's update request holds its reservation until a worker has handled the update. With one pool,
-//! waiting updates could lock out the very worker requests that they wait for.
+//! Clients, workers and responses have separate pools, because a client's update request holds its reservation until a worker
+//! has handled the update. With one pool, waiting updates could lock out the very worker requests that they wait for. Small
+//! requests have pools of their own, so that they never wait behind large ones, nor behind long polls.
 //!
 //! A waiting request is not read from its connection, so HTTP/2 flow control leaves most of its bytes with the client
 //! (`request`). A response's size is often known only after it has been built; if the pool is full then, a read-only
@@ -32,14 +32,21 @@ use super::call::Call;
 use super::errors::ApiError;
 use super::frontend::CALL_TIMEOUT;
 
-/// Messages of this size or more count as large, and need a memory reservation.
+/// Messages of this size or more count as large.
 const LARGE_BYTES: usize = 64 << 10;
+/// What a request takes beside its message: its stream, its headers and its task.
+const REQUEST_BYTES: usize = 8 << 10;
 const STREAM_WINDOW_BYTES_MAX: usize = 1 << 20;
 const WAITING_MAX: usize = 1024;
 
 pub struct Memory {
     clients: Arc<Pool>,
     workers: Arc<Pool>,
+    small_of_clients: Arc<Pool>,
+    small_of_workers: Arc<Pool>,
+    /// For small requests that may wait long: workers' polls, and clients' waits for results.
+    polls: Arc<Pool>,
+    waits: Arc<Pool>,
     answers: Arc<Pool>,
     /// For the parts of decoded requests. A request is refused while this pool is full.
     decoded: Arc<Pool>,
@@ -47,7 +54,7 @@ pub struct Memory {
     joined: Arc<Pool>,
     /// The memory of which all these are fractions.
     pub bytes: usize,
-    /// Limits how many large requests may wait for memory. Further requests are refused.
+    /// Limits how many requests may wait for memory. Further requests are refused.
     waiting: Semaphore,
     pub(super) windows: Windows,
 }
@@ -71,6 +78,10 @@ impl Memory {
         Self {
             clients: Pool::new(bytes / 64),
             workers: Pool::new(bytes / 64),
+            small_of_clients: Pool::new(bytes / 32),
+            small_of_workers: Pool::new(bytes / 32),
+            polls: Pool::new(bytes / 4),
+            waits: Pool::new(bytes / 4),
             answers: Pool::new(bytes / 16),
             decoded: Pool::new(bytes / 8),
             joined: Pool::new(bytes / 64),

@@ -34,6 +34,12 @@ impl Pool {
         self.charge(bytes)
     }
 
+    /// Reserves `bytes` if they fit and nobody waits.
+    pub(super) fn try_reserve(self: &Arc<Self>, bytes: usize) -> Option<Reservation> {
+        let _turn = self.turn.try_lock().ok()?;
+        self.has_room(bytes).then(|| self.charge(bytes))
+    }
+
     pub(super) fn has_room(&self, bytes: usize) -> bool {
         self.fits(*self.used.borrow(), bytes)
     }

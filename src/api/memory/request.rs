@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 use tonic::body::Body;
 
-use super::{LARGE_BYTES, Memory, Pool, Reservation, refused, reserve};
+use super::{LARGE_BYTES, Memory, Pool, REQUEST_BYTES, Reservation, refused, reserve};
 use crate::compression::PREFIX_BYTES;
 use crate::errors::ApiError;
 
@@ -20,7 +20,7 @@ use crate::errors::ApiError;
 pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Memory {
-    /// Buffers a request's message, reserving memory first if it is large. Returns the body to hand to tonic, and the
+    /// Buffers a request's message, and reserves its memory: first, if it is large. Returns the body to hand to tonic, and the
     /// reservation to keep until the response is ready. A message that is truncated or longer than `bytes_max` is
     /// passed on for tonic to refuse.
     pub(crate) async fn receive(
@@ -29,7 +29,6 @@ impl Memory {
         body: Body,
         bytes_max: usize,
     ) -> Result<(Body, Option<Reservation>), Status> {
-        let pool = self.pool_of(method);
         let mut message = Incoming { body, received: Bytes::new() };
         message.read(PREFIX_BYTES).await?;
         let Some((is_compressed, length)) = message.prefix().filter(|(_, length)| *length <= bytes_max) else {
@@ -39,37 +38,46 @@ impl Memory {
             |message: &Incoming| if is_compressed { message.gzip_size().clamp(length, bytes_max) } else { length };
         let reservation = if length < LARGE_BYTES {
             message.read(PREFIX_BYTES + length).await?;
-            match decoded(&message) {
-                bytes if bytes < LARGE_BYTES => None,
-                bytes => Some(self.wait(pool, bytes, Instant::now() + TIMEOUT).await?),
-            }
+            self.wait(method, decoded(&message), Instant::now() + TIMEOUT).await?
         } else {
             // gzip stores the uncompressed size in its trailer, so a compressed message reserves the maximum until it
             // has arrived.
             let deadline = Instant::now() + TIMEOUT;
-            let mut reservation = self.wait(pool, if is_compressed { bytes_max } else { length }, deadline).await?;
+            let mut reservation = self.wait(method, if is_compressed { bytes_max } else { length }, deadline).await?;
             timeout_at(deadline, message.read(PREFIX_BYTES + length))
                 .await
                 .map_err(|_| ApiError::DeadlineExceeded)??;
             reservation.shrink_to(decoded(&message));
-            Some(reservation)
+            reservation
         };
-        Ok((message.into_body(), reservation))
+        Ok((message.into_body(), Some(reservation)))
     }
 
-    pub(super) fn pool_of(&self, method: &str) -> &Arc<Pool> {
-        match method.starts_with("Respond") || method.starts_with("Record") {
-            true => &self.workers,
-            false => &self.clients,
+    /// Returns the pool for a request with a message of this size, and what the request takes of it.
+    pub(super) fn pool_of(&self, method: &str, bytes: usize) -> (&Arc<Pool>, usize) {
+        let is_workers = method.starts_with("Respond") || method.starts_with("Record") || method == "ShutdownWorker";
+        let pool = match method {
+            _ if bytes >= LARGE_BYTES => return (if is_workers { &self.workers } else { &self.clients }, bytes),
+            _ if is_workers => &self.small_of_workers,
+            "PollWorkflowTaskQueue" | "PollActivityTaskQueue" | "PollNexusTaskQueue" => &self.polls,
+            "GetWorkflowExecutionHistory"
+            | "QueryWorkflow"
+            | "UpdateWorkflowExecution"
+            | "ExecuteMultiOperation"
+            | "DescribeActivityExecution"
+            | "DescribeNexusOperationExecution" => &self.waits,
+            // Searches queue for their namespace's threads.
+            _ if ["Poll", "List", "Count", "Scan"].iter().any(|verb| method.starts_with(verb)) => &self.waits,
+            _ => &self.small_of_clients,
+        };
+        (pool, REQUEST_BYTES + bytes)
+    }
+
+    pub(super) async fn wait(&self, method: &str, bytes: usize, deadline: Instant) -> Result<Reservation, ApiError> {
+        let (pool, bytes) = self.pool_of(method, bytes);
+        if let Some(reservation) = pool.try_reserve(bytes) {
+            return Ok(reservation);
         }
-    }
-
-    pub(super) async fn wait(
-        &self,
-        pool: &Arc<Pool>,
-        bytes: usize,
-        deadline: Instant,
-    ) -> Result<Reservation, ApiError> {
         let _place = self.waiting.try_acquire().map_err(|_| refused())?;
         reserve(pool, bytes, deadline).await
     }
@@ -204,6 +212,22 @@ mod tests {
         drop(first);
         for call in waiting {
             assert!(call.await.is_ok());
+        }
+    }
+
+    #[tokio::test]
+    async fn small_requests_fill_only_the_pool_of_their_kind() {
+        let (memory, small) = (Memory::new(MEMORY), framed(false, &vec![0; 50_000]));
+        let receive = |method| Box::pin(memory.receive(method, body(&small), BYTES_MAX));
+        let mut held = Vec::new();
+        for method in
+            ["SignalWorkflowExecution", "UpdateWorkflowExecution", "PollActivityTaskQueue", "RespondQueryTaskCompleted"]
+        {
+            let before = held.len();
+            while let std::task::Poll::Ready(received) = poll!(receive(method)) {
+                held.push(received.expect("there is room"));
+            }
+            assert!((1..=MEMORY / 4 / 50_000).contains(&(held.len() - before)), "{method}");
         }
     }
 

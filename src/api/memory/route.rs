@@ -1,4 +1,4 @@
-//! Lets large requests to Temporal's services wait for memory before they are read, and counts what they take once decoded.
+//! Lets requests to Temporal's services wait for memory before they are read, and counts what they take once decoded.
 
 use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
@@ -11,8 +11,7 @@ use proto::weight::Shape;
 use statemachine::budget::{BYTES_PER_WEIGHT, limit_weight};
 use tonic::Status;
 use tonic::body::Body;
-use tonic::service::Routes;
-use tower::ServiceExt;
+use tower::{Service, ServiceExt};
 
 use super::{LARGE_BYTES, Reservation, Reserved, refused};
 use crate::Frontend;
@@ -24,7 +23,7 @@ const WEIGHED_BYTES_MIN: usize = 4 << 10;
 
 /// Passes a request of at most `bytes_max` to its gRPC service.
 pub(crate) fn route(
-    routes: Routes,
+    routes: impl Service<Request<Body>, Response = Response<Body>, Error = Infallible, Future: Send> + Send + 'static,
     frontend: Arc<Frontend>,
     request: Request<Body>,
     bytes_max: usize,

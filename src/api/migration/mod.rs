@@ -179,7 +179,7 @@ async fn get(frontend: &Frontend, call: Call<GetMigrationRequest>) -> Result<Get
         limits: Some(config.core_limits().to_proposal()),
         queues,
         settings: everstep_base::config::live::changed(&config),
-        message_bytes_max: config.frontend.message_bytes_max as u64,
+        message_bytes_max: config.request_bytes() as u64,
         last_outcome,
         archive_uri: archive_uri(frontend).unwrap_or_default(),
         lost_at: Some(lost_at(frontend)?),

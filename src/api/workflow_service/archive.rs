@@ -5,6 +5,7 @@ use std::future::Future;
 use everstep_archive::ArchiveError;
 use everstep_base::blocking;
 use everstep_base::client::MIGRATION_CLIENT;
+use everstep_base::token::ListPage;
 use everstep_reads::requests::{GetUpdate, Read, UpdateProgress};
 use proto::temporal::api::namespace::v1::NamespaceConfig;
 use proto::temporal::api::workflowservice::v1::{
@@ -126,9 +127,9 @@ pub async fn list(
     }
     frontend.quotas.admit_visibility(&namespace.id, Instant::now())?;
     let (request, deadline) = (&call.message, call.until(CALL_TIMEOUT));
-    let after = open_token(frontend, &namespace, &request.next_page_token)?;
+    let after = open_token(frontend, &namespace, &request.next_page_token)?.after;
     let position = (page_size(frontend, &namespace, request.page_size), after.as_ref());
     let page = frontend.archive.get().list(&namespace, &request.query, position, deadline).await?;
-    let next_page_token = seal_token(frontend, &namespace, page.next.into())?;
+    let next_page_token = seal_token(frontend, &namespace, ListPage { after: page.next.into(), as_of: None })?;
     Ok(ListArchivedWorkflowExecutionsResponse { executions: page.executions, next_page_token })
 }

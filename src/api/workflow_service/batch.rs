@@ -5,7 +5,7 @@ use everstep_batches as batches;
 use everstep_reads::query::Query;
 use everstep_reads::requests::list_page::Filter;
 use everstep_reads::requests::{GetJob, ListKind};
-use proto::everstep::batch::v1::{Confirmation, Job, Op, Start, Stop, op};
+use proto::everstep::batch::v1::{Confirmation, FailedStep, Job, Op, Start, Stop, op};
 use proto::temporal::api::batch::v1::BatchOperationInfo;
 use proto::temporal::api::common::v1::{Execution, WorkflowExecution};
 use proto::temporal::api::enums::v1::{
@@ -39,8 +39,12 @@ pub async fn start(
 ) -> Result<service::StartBatchOperationResponse, ApiError> {
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
     frontend.require(FEATURE, Rule::BatchOperations)?;
-    // Only the web UI, which calls within the process, can attach this.
-    let confirmation = call.extensions.get::<Confirmation>().cloned();
+    // Only the web UI, which calls within the process, can attach these.
+    let (confirmation, failed_step) =
+        (call.extensions.get::<Confirmation>().cloned(), call.extensions.get::<FailedStep>().copied());
+    if failed_step.is_some() {
+        frontend.require("resets of many workflows to their failed steps", Rule::BatchResetsFailedStep)?;
+    }
     if confirmation.is_some() {
         frontend.require("batch operations that follow confirmed workflows", Rule::ConfirmedBatch)?;
     }
@@ -60,7 +64,12 @@ pub async fn start(
     let deadline = call.until(CALL_TIMEOUT);
     check_room(frontend, &namespace, deadline).await?;
     let job_id = call.message.job_id.clone();
-    let start = Start { namespace: Some(namespace_metadata(&namespace)), request: Some(call.message), confirmation };
+    let start = Start {
+        namespace: Some(namespace_metadata(&namespace)),
+        request: Some(call.message),
+        confirmation,
+        failed_step,
+    };
     let op = Op { kind: Some(op::Kind::Start(start)) };
     frontend.propose(&namespace.id, &job_id, Kind::Batch(op), deadline).await?;
     Ok(service::StartBatchOperationResponse {})

@@ -37,7 +37,7 @@ pub(super) fn keep(frontend: &Frontend, token: &[u8], number: i32, commands: Vec
         return Err(Reject::invalid_argument("intermediate workflow task page must carry at least one command").into());
     }
     let page = Request { commands, ..Default::default() }.encode_to_vec().into();
-    let bytes_max = (frontend.memory.bytes / 16).max(frontend.config.limits.completion_bytes() / 4 * 5);
+    let bytes_max = (frontend.memory.bytes / 16).max(frontend.live.message_limits().completion_bytes / 4 * 5);
     match frontend.matching.keep_page(token, number, page, bytes_max) {
         true => Ok(()),
         false => Err(lost(&format!("memory limit reached while buffering page {number}"))),
@@ -53,7 +53,7 @@ pub(super) async fn join(
 ) -> Result<Option<[Option<Reservation>; 2]>, ApiError> {
     let (count, mut joined) = (std::mem::take(&mut last.page_number), Vec::new());
     check(frontend, count)?;
-    let bytes_max = frontend.config.limits.completion_bytes();
+    let bytes_max = frontend.live.message_limits().completion_bytes;
     let reserved = frontend.memory.reserve_joined(bytes_max).await?;
     for number in 0..count {
         let page = frontend.matching.take_page(token.clone(), number).await;
@@ -69,6 +69,6 @@ pub(super) async fn join(
     let earlier =
         Request::decode(Bytes::from(joined)).map_err(|_| ApiError::Internal("a kept page cannot be decoded"))?;
     last.commands.splice(..0, earlier.commands);
-    Ok((last.encoded_len() <= bytes_max.saturating_add(frontend.config.frontend.message_bytes_max))
+    Ok((last.encoded_len() <= bytes_max.saturating_add(frontend.live.message_limits().request_bytes))
         .then_some([Some(reserved), decoded]))
 }

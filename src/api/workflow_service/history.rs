@@ -124,7 +124,7 @@ pub async fn get(
         raw_history: found.raw,
         next_page_token: seal_token(frontend, TokenKind::HistoryPage, &namespace.id, found.next)?,
         archived,
-        ..Default::default()
+        propagated_nexus_serialization_context: found.serialization_context,
     })
 }
 
@@ -140,7 +140,8 @@ async fn read_page<T>(
     if read.request.as_ref().is_some_and(|request| request.close_event_only) {
         return Ok(router.fetch(target, read, consistency, deadline).await?);
     }
-    let size = GetHistorySize { namespace_id: read.namespace_id.clone(), request: read.request.clone() };
+    let payload_bytes = frontend.live.by_id(&read.namespace_id).limits.blob_bytes as u64;
+    let size = GetHistorySize { namespace_id: read.namespace_id.clone(), request: read.request.clone(), payload_bytes };
     let bytes = router.fetch(target, size, consistency, deadline).await?.value as usize;
     let _reservation = frontend.memory.reserve_answer(call, bytes).await?;
     Ok(router.fetch(target, read, Consistency::Monotonic, deadline).await?)

@@ -2,6 +2,7 @@
 //! similar RPC, and requires the same role as that RPC.
 
 use everstep_base::clock::now;
+use everstep_cluster::Target;
 use everstep_reads::attention::{self, Attention, Reason};
 use everstep_reads::pending::Pending;
 use everstep_reads::requests::{Cost, CountTrend, FindStuckRuns, GetPending, ListKind, scope};
@@ -11,8 +12,8 @@ use futures::{StreamExt, stream};
 use proto::everstep::batch::v1::Job;
 use proto::temporal::api::schedule::v1::ScheduleSpec;
 use proto::temporal::api::workflowservice::v1 as service;
-use statemachine::QueueKey;
 use statemachine::deployment::version;
+use statemachine::{QueueKey, tables};
 
 use super::batch;
 use super::visibility::search_shards;
@@ -23,6 +24,7 @@ use crate::{BacklogHistory, validate};
 
 /// Number of task queues that are described at the same time.
 const QUEUES_TOGETHER: usize = 8;
+const QUEUES_LISTED: usize = 1000;
 
 pub async fn pending(
     frontend: &Frontend,
@@ -78,6 +80,15 @@ pub async fn trend(
 }
 
 /// Returns a batch operation's job, and the request that started it.
+pub async fn configured_queues(
+    frontend: &Frontend,
+    call: Call<service::DescribeTaskQueueRequest>,
+) -> Result<Vec<String>, ApiError> {
+    let namespace = frontend.namespace(&call, &call.message.namespace).await?;
+    let rows = frontend.router.read(Target::System, call.until(CALL_TIMEOUT)).await?;
+    Ok(tables::queue_configs(&rows, Some(&namespace.id), QUEUES_LISTED)?.into_iter().map(|row| row.name).collect())
+}
+
 pub async fn batch_job(
     frontend: &Frontend,
     call: Call<service::DescribeBatchOperationRequest>,
@@ -90,8 +101,8 @@ pub async fn preview(
     frontend: &Frontend,
     call: Call<service::CreateScheduleRequest>,
 ) -> Result<(ScheduleSpec, Vec<i64>), ApiError> {
-    frontend.namespace(&call, &call.message.namespace).await?;
+    let cost = (Cost::Blocking, frontend.namespace(&call, &call.message.namespace).await?.id.clone());
     let deadline = call.until(CALL_TIMEOUT);
     let spec = call.message.schedule.and_then(|schedule| schedule.spec).unwrap_or_default();
-    Ok(frontend.router.run(Cost::Long, deadline, move |_| Ok(schedules::preview(&spec, now())?)).await?)
+    Ok(frontend.router.run(cost, deadline, move |_| Ok(schedules::preview(&spec, now())?)).await?)
 }

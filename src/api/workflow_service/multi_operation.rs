@@ -169,7 +169,8 @@ impl UpdateWithStartCall {
             return Ok(Err(Refused { started, reject: Reject(Box::new(reject)) }));
         }
         let wanted = UpdateWait { namespace_id: &namespace.id, workflow_id, stage: self.stage, end: self.end };
-        match update::wait_for_admitted(frontend, (shard, index), &wanted, update.unwrap_or_default()).await {
+        let caller = update::Caller::of(&self.update);
+        match update::wait_for_admitted(frontend, (shard, index), &wanted, update.unwrap_or_default(), &caller).await {
             Ok(update) => Ok(Ok(ExecuteMultiOperationResponse {
                 responses: vec![
                     Response { response: Some(response::Response::StartWorkflow(start_response(start))) },

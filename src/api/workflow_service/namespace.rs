@@ -32,6 +32,11 @@ pub async fn register(
 ) -> Result<RegisterNamespaceResponse, ApiError> {
     let request = &call.message;
     require_name(&request.namespace)?;
+    if request.namespace.contains(char::is_control) {
+        return Err(
+            Reject::invalid_argument("Namespace must not contain control characters, such as a line break.").into()
+        );
+    }
     frontend.authorize(&call, &request.namespace)?;
     let retention = request.workflow_execution_retention_period.as_ref();
     validate::namespace::retention(retention, &frontend.live.cluster().limits)?;
@@ -111,9 +116,9 @@ fn describe_fully(frontend: &Frontend, namespace: &state::Namespace) -> Describe
     });
     let size = |bytes: usize| i64::try_from(bytes).unwrap_or(i64::MAX);
     info.limits = Some(namespace_info::Limits {
-        blob_size_limit_error: size(config.limits.blob_bytes),
-        memo_size_limit_error: size(config.limits.memo_bytes),
-        workflow_task_completion_size_limit_error: size(frontend.config.limits.completion_bytes()),
+        blob_size_limit_error: size(config.reachable(config.limits.blob_bytes)),
+        memo_size_limit_error: size(config.reachable(config.limits.memo_bytes)),
+        workflow_task_completion_size_limit_error: size(config.completion_bytes()),
     });
     response
 }
@@ -207,7 +212,9 @@ pub async fn list(frontend: &Frontend, call: Call<ListNamespacesRequest>) -> Res
     let (found, next) = reads::namespaces::list(&rows, size, &after.after, shows)?;
     let namespaces = found.iter().map(|namespace| list_entry(frontend, namespace)).collect();
     let next_page_token = match next {
-        Some(name) => frontend.tokens()?.seal(TokenKind::NamespacePage, "", &ListPage { after: name.into() }),
+        Some(name) => {
+            frontend.tokens()?.seal(TokenKind::NamespacePage, "", &ListPage { after: name.into(), as_of: None })
+        }
         None => Default::default(),
     };
     Ok(ListNamespacesResponse { namespaces, next_page_token })

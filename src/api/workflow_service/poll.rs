@@ -82,6 +82,7 @@ pub async fn workflow_task_queue(
         binary_checksum,
         control_queue: String::new(),
         worker_instance_key: call.message.worker_instance_key.clone(),
+        is_expected: false,
     };
     check_normal_name(call.message.task_queue.as_ref(), &poller)?;
     let queue = key(&namespace, TaskType::Workflow, call.message.task_queue.as_ref());
@@ -109,6 +110,7 @@ pub async fn activity_task_queue(
         binary_checksum: String::new(),
         control_queue: super::worker::control_queue(frontend, &call.message.worker_control_task_queue),
         worker_instance_key: call.message.worker_instance_key.clone(),
+        is_expected: false,
     };
     check_normal_name(call.message.task_queue.as_ref(), &poller)?;
     let queue = key(&namespace, TaskType::Activity, call.message.task_queue.as_ref());

@@ -6,12 +6,14 @@
 
 use std::time::Duration;
 
+use everstep_base::nexus::links;
 use everstep_base::token::{QueryRef, TokenKind, bad_task_token};
 use everstep_cluster::{Buffered, SYSTEM_SHARD, Target};
 use everstep_matching::{QUERY_WINDOW, QueryAnswer, QueryError, QueryRequest};
 use everstep_reads::describe::awaited_place;
 use everstep_reads::requests::{FoundRun, GetRun};
 use proto::everstep::peer::v1::QueryTask;
+use proto::temporal::api::common::v1::Payloads;
 use proto::temporal::api::enums::v1::{
     QueryRejectCondition, QueryResultType, ResourceExhaustedCause, WorkerDeploymentVersionStatus,
     WorkflowExecutionStatus as Status,
@@ -65,9 +67,16 @@ pub async fn query(
         let FoundRun { run, version, may_be_stale } =
             frontend.read(&namespace.id, &execution.workflow_id, read, deadline).await?;
         let run = Box::new(run.unwrap_or_default());
+        let respond = |query_result, query_rejected: Option<_>| QueryWorkflowResponse {
+            link: Some(links::to_run(
+                &run,
+                if query_rejected.is_some() { "Query rejected" } else { "Query processed" },
+            )),
+            query_result,
+            query_rejected,
+        };
         if let Some(status) = rejected_status(&run, condition) {
-            let query_rejected = Some(QueryRejected { status: status as i32 });
-            return Ok(QueryWorkflowResponse { query_rejected, ..Default::default() });
+            return Ok(respond(None, Some(QueryRejected { status: status as i32 })));
         }
         let may_get_place = run.awaits_place && Instant::now() < place_deadline;
         if may_get_place
@@ -93,7 +102,7 @@ pub async fn query(
         {
             evict(frontend, &namespace, &run, deadline).await?;
         } else if is_idle(&run) {
-            return query_directly(frontend, &namespace, &run, version, query, deadline).await;
+            return Ok(respond(query_directly(frontend, &namespace, &run, version, query, deadline).await?, None));
         }
         // Keep querying this run, even if a newer run of the workflow starts meanwhile.
         run_id.clone_from(&run.run_id);
@@ -101,7 +110,7 @@ pub async fn query(
         match frontend.router.query_buffered(&namespace.id, workflow_id, &run_id, query, deadline).await? {
             Buffered::Answered(result) => {
                 let failed = result.result_type() != QueryResultType::Answered;
-                return query_response(failed, result.answer, result.error_message, result.failure);
+                return Ok(respond(query_result(failed, result.answer, result.error_message, result.failure)?, None));
             }
             Buffered::Full => return Err(too_many_queries().into()),
             // The workflow task ended without a result for the query, so check the run again.
@@ -184,7 +193,7 @@ async fn query_directly(
     version: Option<Version>,
     query: WorkflowQuery,
     deadline: Instant,
-) -> Result<QueryWorkflowResponse, ApiError> {
+) -> Result<Option<Payloads>, ApiError> {
     let queue = |name: &str| QueueKey {
         namespace_id: namespace.id.clone(),
         task_type: TaskType::Workflow,
@@ -217,7 +226,7 @@ async fn query_directly(
         Ok(answer) => {
             let failed = answer.completed_type() != QueryResultType::Answered;
             let QueryAnswer { query_result, error_message, failure, .. } = answer;
-            query_response(failed, query_result, error_message, failure)
+            self::query_result(failed, query_result, error_message, failure)
         }
         Err(error @ QueryError::NoPoller) => {
             let drained = version.filter(|version| is_drained(frontend, namespace, version));
@@ -246,17 +255,17 @@ fn drained_text(build_id: &str) -> String {
     )
 }
 
-fn query_response(
+fn query_result(
     failed: bool,
-    query_result: Option<proto::temporal::api::common::v1::Payloads>,
+    result: Option<Payloads>,
     message: String,
     failure: Option<Failure>,
-) -> Result<QueryWorkflowResponse, ApiError> {
+) -> Result<Option<Payloads>, ApiError> {
     if failed {
         let detail = QueryFailedFailure { failure };
         return Err(Reject::with_detail(code::INVALID_ARGUMENT, message, &detail).into());
     }
-    Ok(QueryWorkflowResponse { query_result, ..Default::default() })
+    Ok(result)
 }
 
 /// Handles RespondQueryTaskCompleted: passes a worker's result to the node on which the query waits.

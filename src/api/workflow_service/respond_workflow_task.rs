@@ -9,6 +9,7 @@ use everstep_cluster::{NamespaceError, QueryResults};
 use everstep_effects::nexus::SYSTEM_ENDPOINT;
 use proto::Message;
 use proto::temporal::api::command::v1::{Command, command};
+use proto::temporal::api::enums::v1::WorkerVersioningMode;
 use proto::temporal::api::enums::v1::{QueryResultType, WorkflowTaskFailedCause as Cause};
 use proto::temporal::api::failure::v1::Failure;
 use proto::temporal::api::query::v1::WorkflowQueryResult;
@@ -60,7 +61,7 @@ pub async fn completed(
     };
     call.message.worker_control_task_queue = worker::control_queue(frontend, &call.message.worker_control_task_queue);
     call.message.sticky_attributes = with_queue(call.message.sticky_attributes)?;
-    check_versioning(frontend, &call.message)?;
+    check_versioning(frontend, &mut call.message)?;
     check_supported(frontend, &namespace, &task, &call).await?;
     if crate::versions::fails_on_system_payloads(&call.client_name, call.client_version()) {
         system_endpoint::ask_for_plain_results(&mut call.message.commands);
@@ -135,18 +136,22 @@ fn check_size(frontend: &Frontend, request: &RespondWorkflowTaskCompletedRequest
         .iter()
         .map(Message::encoded_len)
         .chain(request.query_results.values().map(Message::encoded_len));
-    let max = frontend.config.frontend.message_bytes_max;
+    let max = frontend.live.message_limits().request_bytes;
     let exempt: usize = answers.filter(|bytes| *bytes <= max && frontend.has(Rule::LargeCompletions)).sum();
     limit_message(request.encoded_len() - exempt, max)
 }
 
-fn check_versioning(frontend: &Frontend, request: &RespondWorkflowTaskCompletedRequest) -> Result<(), Reject> {
-    let version = deployment::version_of_worker(frontend, request.deployment_options.as_ref())?;
-    let has_deployments = frontend.has(Rule::WorkerDeployments);
-    if has_deployments && version.is_none() && request.versioning_behavior != 0 {
-        let text = "versioning behavior cannot be specified without deployment options being set with versioned mode";
+/// Ignores the behavior that a workflow type declares if its worker is not versioned, as Temporal 1.33 does.
+fn check_versioning(frontend: &Frontend, request: &mut RespondWorkflowTaskCompletedRequest) -> Result<(), Reject> {
+    let options = request.deployment_options.as_ref();
+    if deployment::version_of_worker(frontend, options)?.is_some() || request.versioning_behavior == 0 {
+        return Ok(());
+    }
+    if options.is_some_and(|options| options.worker_versioning_mode() == WorkerVersioningMode::Unspecified) {
+        let text = "versioning behavior cannot be specified with an unspecified or unknown worker versioning mode";
         return Err(Reject::invalid_argument(text));
     }
+    request.versioning_behavior = 0;
     Ok(())
 }
 

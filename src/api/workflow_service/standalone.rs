@@ -448,6 +448,8 @@ pub async fn update_options(
     frontend: &Frontend,
     mut call: Call<service::UpdateActivityExecutionOptionsRequest>,
 ) -> Result<service::UpdateActivityExecutionOptionsResponse, ApiError> {
+    // The Go SDK sends empty options with a request to restore the original ones.
+    call.message.activity_options.take_if(|_| call.message.restore_original);
     check_new_options(&call.message)?;
     if !call.message.workflow_id.is_empty() {
         let call = convert(call, |request| service::UpdateActivityOptionsRequest {

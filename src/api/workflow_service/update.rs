@@ -7,6 +7,7 @@ use everstep_reads::requests::{GetUpdate, GetUpdateLink, UpdateProgress};
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::enums::v1::UpdateWorkflowExecutionLifecycleStage as Stage;
 use proto::temporal::api::errordetails::v1::PermissionDeniedFailure;
+use proto::temporal::api::nexus::v1::PropagatedSerializationContext;
 use proto::temporal::api::update::v1::{UpdateRef, WaitPolicy};
 use proto::temporal::api::workflowservice::v1::{
     PollWorkflowExecutionUpdateRequest, PollWorkflowExecutionUpdateResponse, UpdateWorkflowExecutionRequest,
@@ -32,8 +33,8 @@ pub async fn update(
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
     let _waiting = frontend.quotas.enter(&namespace, LongPoll::Update)?;
     let stage = prepare(&mut call.message, &frontend.settings(&namespace).limits)?;
-    let is_linked = check_callbacks(frontend, &mut call.message)?;
-    let request_id = call.message.request.as_ref().map(|update| update.request_id.clone()).unwrap_or_default();
+    check_callbacks(frontend, &mut call.message)?;
+    let caller = Caller::of(&call.message);
     let workflow_id =
         validate::execution(call.message.workflow_execution.as_ref(), &frontend.settings(&namespace).limits)?
             .workflow_id
@@ -46,13 +47,7 @@ pub async fn update(
         return Err(ApiError::Internal("unexpected answer to AdmitUpdate"));
     };
     let wanted = UpdateWait { namespace_id: &namespace.id, workflow_id: &workflow_id, stage, end };
-    let mut response = wait_for_admitted(frontend, (shard, index), &wanted, admitted.clone()).await?;
-    if is_linked {
-        let update = Some(wanted.read(&admitted.run_id, &admitted.update_id));
-        let read = GetUpdateLink { update, request_id, has_outcome: response.outcome.is_some() };
-        response.link = Some(frontend.router.fetch(wanted.target(), read, Consistency::Monotonic, deadline).await?);
-    }
-    Ok(response)
+    wait_for_admitted(frontend, (shard, index), &wanted, admitted, &caller).await
 }
 
 pub async fn poll(
@@ -77,22 +72,20 @@ pub async fn poll(
     };
     let read = GetUpdate { is_admitted: false, ..wanted.read(&execution.run_id, &update.update_id) };
     let found = wait(frontend, &wanted, read.clone(), Consistency::Linearizable).await;
-    let UpdateProgress { run_id, stage, outcome } = match found {
+    let UpdateProgress { run_id, stage, outcome, serialization_context } = match found {
         Err(error) => Box::pin(update_instead(frontend, &namespace, &read, error, wanted.end.deadline)).await?,
         Ok(progress) => progress,
     };
     let update_ref = Some(reference(&execution.workflow_id, &run_id, &update.update_id));
-    Ok(PollWorkflowExecutionUpdateResponse { outcome, stage, update_ref, ..Default::default() })
+    let propagated_nexus_serialization_context = serialization_context;
+    Ok(PollWorkflowExecutionUpdateResponse { outcome, stage, update_ref, propagated_nexus_serialization_context })
 }
 
-/// Checks the parts of an update that a Nexus handler adds. Returns whether there are any.
-pub(super) fn check_callbacks(
-    frontend: &Frontend,
-    request: &mut UpdateWorkflowExecutionRequest,
-) -> Result<bool, Reject> {
+/// Checks the parts of an update that a Nexus handler adds.
+pub(super) fn check_callbacks(frontend: &Frontend, request: &mut UpdateWorkflowExecutionRequest) -> Result<(), Reject> {
     let update = request.request.get_or_insert_default();
     if update.completion_callbacks.is_empty() && update.links.is_empty() {
-        return Ok(false);
+        return Ok(());
     }
     frontend
         .router
@@ -101,8 +94,25 @@ pub(super) fn check_callbacks(
         .map_err(Reject::failed_precondition)?;
     validate::length("RequestId", &update.request_id)?;
     super::nexus_task::shorten_own_callbacks(frontend, &mut update.completion_callbacks);
-    validate::callbacks(&mut update.completion_callbacks, &frontend.config.callbacks.allowed_addresses)?;
-    Ok(true)
+    validate::callbacks(&mut update.completion_callbacks, &frontend.config.callbacks.allowed_addresses)
+}
+
+/// What the response to an update needs of its request, if a Nexus handler has sent that.
+pub(super) struct Caller {
+    /// Finding the link takes a read, so only a request with links or callbacks gets one.
+    linked_request_id: Option<String>,
+    serialization_context: Option<PropagatedSerializationContext>,
+}
+
+impl Caller {
+    pub(super) fn of(request: &UpdateWorkflowExecutionRequest) -> Self {
+        let update = request.request.as_ref();
+        let linked = update.filter(|it| !it.completion_callbacks.is_empty() || !it.links.is_empty());
+        Self {
+            linked_request_id: linked.map(|it| it.request_id.clone()),
+            serialization_context: update.and_then(|it| it.propagated_nexus_serialization_context.clone()),
+        }
+    }
 }
 
 /// Checks an update and fills in defaults. Returns the stage to wait for.
@@ -186,12 +196,25 @@ pub(super) async fn wait_for_admitted(
     (shard, index): (u32, u64),
     wanted: &UpdateWait<'_>,
     admitted: UpdateAnswer,
+    caller: &Caller,
 ) -> Result<UpdateWorkflowExecutionResponse, ApiError> {
     let read = wanted.read(&admitted.run_id, &admitted.update_id);
-    let UpdateProgress { run_id, stage, outcome } =
-        wait(frontend, wanted, read, Consistency::After { shard, index }).await?;
-    let update_ref = Some(reference(wanted.workflow_id, &run_id, &admitted.update_id));
-    Ok(UpdateWorkflowExecutionResponse { update_ref, outcome, stage, ..Default::default() })
+    let UpdateProgress { run_id, stage, outcome, serialization_context } =
+        wait(frontend, wanted, read.clone(), Consistency::After { shard, index }).await?;
+    let mut link = None;
+    if let Some(request_id) = caller.linked_request_id.clone() {
+        let read = GetUpdateLink { update: Some(read), request_id, has_outcome: outcome.is_some() };
+        let deadline = wanted.end.at.max(wanted.end.deadline);
+        link = Some(frontend.router.fetch(wanted.target(), read, Consistency::Monotonic, deadline).await?);
+    }
+    Ok(UpdateWorkflowExecutionResponse {
+        update_ref: Some(reference(wanted.workflow_id, &run_id, &admitted.update_id)),
+        outcome,
+        stage,
+        link,
+        // A rejected update has no event that would keep its context.
+        propagated_nexus_serialization_context: serialization_context.or_else(|| caller.serialization_context.clone()),
+    })
 }
 
 async fn wait(

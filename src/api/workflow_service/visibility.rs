@@ -1,18 +1,24 @@
 //! Lists and counts workflows.
 
 use bytes::Bytes;
+use everstep_base::kept;
 use everstep_base::token::{ListPage, TokenKind, bad_page_token};
 use everstep_reads::requests::list_page::Filter;
 use everstep_reads::requests::{self, CountMatches, Entry, ListKind, Search, scope};
+use everstep_reads::unsent::Unsent;
 use everstep_reads::visibility;
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use proto::temporal::api::workflowservice::v1 as service;
-use statemachine::Reject;
+use statemachine::time::HOUR;
 use tokio::time::Instant;
 
 use crate::call::Call;
 use crate::errors::ApiError;
 use crate::frontend::{CALL_TIMEOUT, Frontend, Namespace};
+
+/// For this long after a list's first page, the runs that close keep their positions. Each page among the open runs reads all
+/// of them.
+const AS_OF_TIME_MAX: i64 = HOUR / 4;
 
 pub async fn list(
     frontend: &Frontend,
@@ -103,11 +109,30 @@ pub(super) async fn list_page(
     (page_size, token): (i32, &Bytes),
     deadline: Instant,
 ) -> Result<(Vec<Entry>, Bytes), ApiError> {
-    let after = open_token(frontend, namespace, token)?;
-    let size = self::page_size(frontend, namespace, page_size);
-    let search = requests::ListPage { scope: Some(scope(namespace, list)), size, after, filter: Some(filter) };
-    let page = search_shards(frontend, namespace, search, deadline).await?;
-    Ok((page.entries, seal_token(frontend, namespace, page.next)?))
+    let ListPage { after, as_of } = open_token(frontend, namespace, token)?;
+    let (size, scope) = (self::page_size(frontend, namespace, page_size), scope(namespace, list));
+    let directory = &frontend.router.directory;
+    let as_of = match token.is_empty() {
+        true => Some(directory.data_shards().into_iter().map(|shard| directory.time(shard)).fold(scope.now, i64::max)),
+        false => as_of.filter(|time| scope.now.saturating_sub(*time) < AS_OF_TIME_MAX),
+    };
+    let query = if let Filter::Query(query) = &filter { query.as_bytes() } else { &[] };
+    let parts = [namespace.id.as_bytes(), &[list as u8], query, &as_of.unwrap_or_default().to_be_bytes()];
+    let id_after = |after: &[u8]| kept::list_id(&[&parts[..], &[after]].concat());
+    let mut rest = match frontend.kept_lists.take(id_after(&after)) {
+        Some(kept) => kept,
+        None => {
+            let (ahead_bytes, filter) =
+                (Unsent::ahead_bytes(frontend.kept_lists.list_bytes_max()), Some(filter.clone()));
+            let search = requests::ListPage { scope: Some(scope), size, after, filter, as_of, ahead_bytes };
+            search_shards(frontend, namespace, search, deadline).await?.into()
+        }
+    };
+    let (entries, next) = rest.take_page(size);
+    if let bytes @ 1.. = rest.memory_bytes() {
+        frontend.kept_lists.keep(id_after(&next), rest, bytes);
+    }
+    Ok((entries, seal_token(frontend, namespace, ListPage { after: next, as_of })?))
 }
 
 pub(super) fn executions(page: Vec<Entry>) -> impl Iterator<Item = WorkflowExecutionInfo> {
@@ -130,18 +155,16 @@ pub(super) fn page_size(frontend: &Frontend, namespace: &Namespace, asked: i32) 
     if asked <= 0 { max } else { asked.min(max) }
 }
 
-pub(super) fn open_token(frontend: &Frontend, namespace: &Namespace, token: &[u8]) -> Result<Bytes, ApiError> {
+pub(super) fn open_token(frontend: &Frontend, namespace: &Namespace, token: &[u8]) -> Result<ListPage, ApiError> {
     if token.is_empty() {
-        return Ok(Bytes::new());
+        return Ok(ListPage::default());
     }
-    let opened: Result<ListPage, Reject> =
-        frontend.tokens()?.open(TokenKind::ListPage, &namespace.id, token).map_err(bad_page_token);
-    Ok(opened?.after)
+    Ok(frontend.tokens()?.open(TokenKind::ListPage, &namespace.id, token).map_err(bad_page_token)?)
 }
 
-pub(super) fn seal_token(frontend: &Frontend, namespace: &Namespace, after: Bytes) -> Result<Bytes, ApiError> {
-    if after.is_empty() {
-        return Ok(after);
+pub(super) fn seal_token(frontend: &Frontend, namespace: &Namespace, page: ListPage) -> Result<Bytes, ApiError> {
+    if page.after.is_empty() {
+        return Ok(Bytes::new());
     }
-    Ok(frontend.tokens()?.seal(TokenKind::ListPage, &namespace.id, &ListPage { after }))
+    Ok(frontend.tokens()?.seal(TokenKind::ListPage, &namespace.id, &page))
 }

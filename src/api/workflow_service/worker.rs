@@ -109,7 +109,7 @@ pub async fn list(frontend: &Frontend, call: Call<ListWorkersRequest>) -> Result
         }
     }
     let next_page_token = match after {
-        Some(after) => tokens.seal(TokenKind::ListPage, &namespace.id, &ListPage { after: after.into() }),
+        Some(after) => tokens.seal(TokenKind::ListPage, &namespace.id, &ListPage { after: after.into(), as_of: None }),
         None => Bytes::new(),
     };
     let workers = found.iter().map(list_info).collect();

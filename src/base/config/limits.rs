@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use statemachine::limits::{Limits as CoreLimits, WORKFLOW_ID_BYTES_MAX};
 
-use super::{Defaults, Features};
+use super::{Config, Defaults, Features};
 use crate::clock::nanos;
 
 /// The largest factor by which raised limits multiply a log entry's work and memory budget. A limit of 0 (unlimited)
@@ -13,12 +13,19 @@ use crate::clock::nanos;
 const UNLIMITED_GROWTH: u64 = 32;
 /// Temporal's default, which also fits into a message between nodes.
 const COMPLETION_BYTES_MAX: u64 = 40 << 20;
+/// The largest payload that the other limits follow. A request with it still fits into a message between nodes.
+const PAYLOAD_BYTES_MAX: usize = 32 << 20;
+/// Room for what a request has beside its payload.
+const ENVELOPE_BYTES: usize = 16 << 10;
+/// A history that follows the payload limit has room for so many of the largest payloads.
+const PAYLOADS_IN_HISTORY: i64 = 8;
 
 setting::section! {
     /// Sizes and counts above which requests are refused. The defaults of the limits that the state machine enforces
     /// come from the state machine.
     pub struct Limits: "limits." {
-        /// Maximum size of one input, result, details or failure payload.
+        /// Maximum size of one input, result, details or failure payload. The limits on requests follow it up to 32 MiB, and so
+        /// do `buffered_bytes` and `history_bytes` while they have their defaults.
         blob_bytes: usize as "setting::amount::limit" = core().blob_bytes;
         /// Maximum size of a memo.
         memo_bytes: usize as "setting::amount::limit" = core().memo_bytes;
@@ -109,10 +116,10 @@ impl Limits {
             pending_nexus_operations: self.pending_nexus_operations,
             callbacks: self.callbacks,
             buffered_events: self.buffered_events,
-            buffered_bytes: self.buffered_bytes,
+            buffered_bytes: self.following(self.buffered_bytes, core().buffered_bytes, 1),
             signals: self.signals,
             history_events: self.history_events,
-            history_bytes: self.history_bytes,
+            history_bytes: self.following(self.history_bytes, core().history_bytes, PAYLOADS_IN_HISTORY),
             suggest_continue_events: self.suggest_continue_events,
             suggest_continue_bytes: self.suggest_continue_bytes,
             run_gap_min: nanos(self.run_gap_min),
@@ -126,9 +133,9 @@ impl Limits {
         }
     }
 
-    /// Returns the maximum size of a workflow task's completion, with all its pages and update results.
-    pub fn completion_bytes(&self) -> usize {
-        (self.entry_bytes.saturating_mul(self.growth()) / 4).min(COMPLETION_BYTES_MAX) as usize
+    /// Returns a limit, which grows to hold so many payloads if it has its default.
+    fn following(&self, value: i64, default: i64, payloads: i64) -> i64 {
+        if value == default { value.max(payloads * self.blob_bytes.min(PAYLOAD_BYTES_MAX) as i64) } else { value }
     }
 
     /// Returns the factor for a log entry's budget: the largest ratio of configured to default value among the limits
@@ -153,6 +160,37 @@ impl Limits {
     }
 }
 
+impl Config {
+    /// Returns the maximum size of a request. A raised payload limit raises it, with room for the payload's base64 form in JSON.
+    pub fn request_bytes(&self) -> usize {
+        let Limits { blob_bytes, memo_bytes, .. } = self.limits;
+        let payload = blob_bytes.max(memo_bytes).min(PAYLOAD_BYTES_MAX);
+        let needed = if payload > core().blob_bytes { payload / 2 * 3 + (1 << 20) } else { 0 };
+        self.frontend.message_bytes_max.max(needed)
+    }
+
+    /// Returns the maximum size of a workflow task's completion, with all its pages and update results.
+    pub fn completion_bytes(&self) -> usize {
+        let budget = self.limits.entry_bytes.saturating_mul(self.limits.growth());
+        self.request_bytes().max((budget / 4).min(COMPLETION_BYTES_MAX) as usize)
+    }
+
+    /// Returns as much of a payload's or a memo's limit as a request can reach.
+    pub fn reachable(&self, limit: usize) -> usize {
+        limit.min(self.request_bytes() - ENVELOPE_BYTES.min(self.request_bytes() / 4))
+    }
+
+    /// Refuses a payload limit that requests cannot follow. 0 stands for the most that they can.
+    pub fn check_payload_limits(&self) -> Result<(), String> {
+        let most = PAYLOAD_BYTES_MAX.max(self.frontend.message_bytes_max);
+        let limits = [("blob_bytes", self.limits.blob_bytes), ("memo_bytes", self.limits.memo_bytes)];
+        match limits.iter().find(|(_, bytes)| (most + 1..i64::MAX as usize).contains(bytes)) {
+            Some((name, _)) => Err(format!("limits.{name} must be {}MiB or less", most >> 20)),
+            None => Ok(()),
+        }
+    }
+}
+
 fn core() -> CoreLimits {
     CoreLimits::default()
 }
@@ -164,6 +202,21 @@ mod tests {
     #[test]
     fn defaults_equal_the_state_machines_defaults() {
         assert_eq!(Limits::default().for_core(&Features::default(), &Defaults::default()), CoreLimits::default());
+    }
+
+    #[test]
+    fn requests_buffers_and_histories_follow_the_payload_limit() {
+        let mebibytes = |file: &str| {
+            let config = Config::parse(file).expect(file);
+            let (core, announced) = (config.core_limits(), config.reachable(config.limits.blob_bytes));
+            [announced, config.request_bytes(), core.buffered_bytes as usize, core.history_bytes as usize]
+                .map(|it| it >> 20)
+        };
+        assert_eq!(mebibytes(""), [2, 4, 2, 50]);
+        assert_eq!(mebibytes("limits.blob_bytes = '16MiB'"), [16, 25, 16, 128]);
+        assert_eq!(mebibytes("limits.blob_bytes = 0"), [48, 49, 32, 256]);
+        assert_eq!(mebibytes("limits = { blob_bytes = '16MiB', history_bytes = '20MiB' }"), [16, 25, 16, 20]);
+        assert_eq!(mebibytes("frontend.message_bytes_max = '1536KiB'"), [1, 1, 2, 50]);
     }
 
     #[test]

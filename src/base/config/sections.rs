@@ -31,7 +31,7 @@ setting::section! {
         poll_timeout: Duration as "setting::duration" = Duration::from_secs(60), min Duration::from_secs(1);
         /// Timeout of a long poll for history events, updates or results.
         history_poll_timeout: Duration as "setting::duration" = Duration::from_secs(20);
-        /// Maximum size of one gRPC request, and of the body of one HTTP request.
+        /// Maximum size of one gRPC request, and of the body of one HTTP request. It grows with a raised `limits.blob_bytes`.
         message_bytes_max: usize as "setting::amount" = 4 << 20, min 1024;
         /// Maximum number of rows in one page of a list.
         list_page_max: i32 = 1000, min 1;

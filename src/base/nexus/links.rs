@@ -62,15 +62,11 @@ pub fn to_update_request(run: &state::Run, request_id: String) -> Link {
     to_event(&run.namespace, &run.workflow_id, &run.run_id, Reference::RequestIdRef(request))
 }
 
-/// Returns a link to the workflow itself, because a rejected update has no event.
-pub fn to_rejected_update(run: &state::Run) -> Link {
+/// Returns a link to the workflow itself, for what has no event, such as a query or a rejected update.
+pub fn to_run(run: &state::Run, reason: &str) -> Link {
     let (namespace, workflow_id, run_id) = (run.namespace.clone(), run.workflow_id.clone(), run.run_id.clone());
-    let workflow = proto::temporal::api::common::v1::link::Workflow {
-        namespace,
-        workflow_id,
-        run_id,
-        reason: "Update rejected".into(),
-    };
+    let workflow =
+        proto::temporal::api::common::v1::link::Workflow { namespace, workflow_id, run_id, reason: reason.into() };
     Link { variant: Some(Variant::Workflow(workflow)) }
 }
 

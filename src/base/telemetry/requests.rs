@@ -157,7 +157,7 @@ impl Meters {
 fn labels(operation: &'static str, namespace: metrics::SharedString) -> [metrics::Label; 3] {
     [
         metrics::Label::from_static_parts("operation", operation),
-        tasks::user_label("namespace", namespace),
+        tasks::namespace_label(namespace),
         metrics::Label::from_static_parts("service_name", SERVICE),
     ]
 }

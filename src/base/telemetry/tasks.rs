@@ -12,17 +12,22 @@ use statemachine::retry_policy::timeout_name;
 use statemachine::time::SECOND;
 use statemachine::{Ending, Labels, ScheduleEvent, TaskType};
 
+use crate::output::printable;
+
 /// Temporal's value for a label that is not broken down.
 const OMITTED: &str = "__omitted__";
 /// Temporal's name for all sticky queues.
 pub const STICKY: &str = "__sticky__";
 /// Maximum number of task queues, and of combinations of a queue with types, that get series of their own.
 const NAMED_MAX: usize = 500;
+/// The same for namespaces, each of which has hundreds of series.
+const NAMESPACES_MAX: usize = 200;
 
 /// The hashes of the names that have series. Users choose the names, and a series stays until the process ends.
 #[derive(Default)]
-struct Named(RwLock<HashSet<u64>>);
+struct Named<const MAX: usize = NAMED_MAX>(RwLock<HashSet<u64>>);
 
+static NAMESPACES: LazyLock<Named<NAMESPACES_MAX>> = LazyLock::new(Named::default);
 static QUEUES: LazyLock<Named> = LazyLock::new(Named::default);
 static TYPES: LazyLock<Named> = LazyLock::new(Named::default);
 
@@ -36,11 +41,11 @@ const FAILURES: [Ending; 4] = [
 /// The failures in series that are newer than the last scrape, if there was one.
 static UNSCRAPED: Mutex<Option<HashMap<Labels, [u64; FAILURES.len()]>>> = Mutex::new(None);
 
-impl Named {
+impl<const MAX: usize> Named<MAX> {
     fn admits(&self, names: impl Hash, when_new: impl FnOnce()) -> bool {
         let known = self.0.read();
         let hash = known.hasher().hash_one(names);
-        if known.contains(&hash) || known.len() >= NAMED_MAX {
+        if known.contains(&hash) || known.len() >= MAX {
             return known.contains(&hash);
         }
         drop(known);
@@ -54,7 +59,16 @@ impl Named {
 /// names would share a series.
 pub fn user_label(key: &'static str, name: impl Into<metrics::SharedString>) -> Label {
     let name = name.into();
-    Label::new(key, if name.contains('\\') { name.replace('\\', r"\\").into() } else { name })
+    let is_plain = !name.contains(|letter: char| letter == '\\' || letter.is_control());
+    Label::new(key, if is_plain { name } else { printable(&name).replace('\\', r"\\").into() })
+}
+
+fn has_series(namespace: &str) -> bool {
+    NAMESPACES.admits(namespace, || ())
+}
+
+pub(super) fn namespace_label(namespace: metrics::SharedString) -> Label {
+    user_label("namespace", if has_series(&namespace) { namespace } else { OMITTED.into() })
 }
 
 /// Returns the labels that all series of a namespace have.
@@ -63,7 +77,7 @@ pub fn labels(service: &'static str, operation: &'static str, namespace: String)
     labels.extend([
         Label::from_static_parts("operation", operation),
         Label::from_static_parts("service_name", service),
-        user_label("namespace", namespace),
+        namespace_label(namespace.into()),
     ]);
     labels
 }
@@ -87,7 +101,8 @@ pub fn type_name(task_type: TaskType) -> &'static str {
 impl Queue<'_> {
     /// `operations` has one name for each type of task.
     fn labels(self, service: &'static str, operations: [&'static str; 3]) -> Vec<Label> {
-        let name = if QUEUES.admits((self.namespace, self.name), || ()) { self.name } else { OMITTED };
+        let is_named = has_series(self.namespace) && QUEUES.admits((self.namespace, self.name), || ());
+        let name = if is_named { self.name } else { OMITTED };
         let mut labels = labels(service, operations[self.task_type as usize - 1], self.namespace.into());
         labels.extend([
             user_label("taskqueue", name.to_owned()),
@@ -155,10 +170,11 @@ fn omitted(namespace: String) -> Labels {
 
 /// Counts a closed run, or the outcome of a task.
 pub fn ended(names: Labels, ending: Ending) {
-    let is_named = TYPES.admits(&names, || {
-        begin_endings(&names);
-        UNSCRAPED.lock().iter_mut().for_each(|all| all.extend([(names.clone(), [0; FAILURES.len()])]));
-    });
+    let is_named = has_series(&names.namespace)
+        && TYPES.admits(&names, || {
+            begin_endings(&names);
+            UNSCRAPED.lock().iter_mut().for_each(|all| all.extend([(names.clone(), [0; FAILURES.len()])]));
+        });
     if let Some(at) = FAILURES.iter().position(|it| *it == ending)
         && let Some(held) = UNSCRAPED.lock().as_mut().and_then(|all| all.get_mut(&names))
     {
@@ -265,7 +281,7 @@ mod tests {
 
     #[test]
     fn names_beyond_the_limit_get_no_series() {
-        let named = Named::default();
+        let named = <Named>::default();
         assert_eq!((0..2 * NAMED_MAX).filter(|number| named.admits(number, || ())).count(), NAMED_MAX);
         assert!(named.admits(0_usize, || ()));
     }

@@ -124,7 +124,7 @@ fn answer(entry: &Entry, changes: &mut Vec<SettingChange>) -> Result<(Verdict, S
                 format!("0 stops the requests on Temporal, but means no limit for {name}"),
             ));
         }
-        if let Err(why) = key.set(&mut config, &text_of(&value)) {
+        if let Err(why) = key.set(&mut config, &text_of(&value)).and_then(|()| config.check_payload_limits()) {
             return Ok((Verdict::NotSupported, format!("{why}, so the setting keeps its value")));
         }
         let is_same = |it: &&SettingChange| it.key == name && it.namespace == namespace.map_or("", String::as_str);

@@ -3,6 +3,7 @@
 mod import;
 mod live;
 mod temporal_file;
+mod yaml_size;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;

@@ -1,10 +1,15 @@
 //! Reads Temporal's dynamic configuration: its own YAML file, the values of its Helm chart, or a ConfigMap with the file.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, bail, ensure};
 use serde::Deserialize;
 use serde_json::Value;
+
+use super::yaml_size;
+
+/// A cluster stores fewer.
+const VALUES_MAX: usize = 4000;
 
 /// One value of a key.
 #[derive(Debug, PartialEq)]
@@ -37,13 +42,14 @@ pub(super) fn entries(text: &str) -> anyhow::Result<Vec<Entry>> {
         file = yaml(inner)?;
     }
     let keys = Option::<BTreeMap<String, Value>>::deserialize(file).context("it is no map of keys")?;
-    let mut entries = Vec::<Entry>::new();
+    let (mut entries, mut seen) = (Vec::<Entry>::new(), BTreeSet::new());
     for (key, values) in keys.unwrap_or_default() {
         ensure!(key.bytes().all(|byte| byte.is_ascii_graphic()), "{key:?} is no key");
-        ensure!(!entries.iter().any(|other| other.key.eq_ignore_ascii_case(&key)), "{key} occurs twice");
+        ensure!(seen.insert(key.to_lowercase()), "{key} occurs twice");
         let values = Option::<Vec<Written>>::deserialize(values)
             .with_context(|| format!("{key}: expected a list of `- value: …` with optional `constraints`"))?;
         for Written { value, constraints } in values.unwrap_or_default() {
+            ensure!(entries.len() < VALUES_MAX, "it has more than {VALUES_MAX} values");
             ensure!(!constraints.iter().flatten().any(|(_, it)| it.is_null()), "{key}: a constraint has no value");
             let constraints =
                 constraints.unwrap_or_default().into_iter().map(|(name, value)| (name.to_lowercase(), text_of(&value)));
@@ -58,8 +64,9 @@ pub(super) fn entries(text: &str) -> anyhow::Result<Vec<Entry>> {
 }
 
 fn yaml(text: &str) -> anyhow::Result<Value> {
-    let mut found = Value::Null;
-    for document in yaml_serde::Deserializer::from_str(text.trim_start_matches('\u{feff}')) {
+    let (text, mut found) = (text.trim_start_matches('\u{feff}'), Value::Null);
+    yaml_size::check(text)?;
+    for document in yaml_serde::Deserializer::from_str(text) {
         let mut document = yaml_serde::Value::deserialize(document)?;
         if !document.is_null() {
             ensure!(
@@ -121,6 +128,19 @@ mod tests {
             "a: []\n---\nb: []",
         ] {
             assert!(entries(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_small_file_that_stands_for_a_huge_one_is_refused() {
+        let aliases = "*a,".repeat(20_000);
+        for (text, why) in [
+            (format!("a: &a [{}]\nb: [{aliases}]", "1,".repeat(20_000)), "aliases"),
+            (format!("a: &a {}\nb: [{aliases}]", "x".repeat(20_000)), "aliases"),
+            (format!("a: [{}]", "{value: 1},".repeat(VALUES_MAX + 1)), "values"),
+            (format!("a: {}", "[".repeat(500_000)), "brackets"),
+        ] {
+            assert!(entries(&text).is_err_and(|error| error.to_string().contains(why)), "{why}");
         }
     }
 }

@@ -11,10 +11,9 @@ use futures::future::join_all;
 use proto::everstep::admin::v1::admin_client::AdminClient;
 use proto::everstep::admin::v1::{ClusterStatusResponse, HoldWritesRequest, NodeStatus};
 use tokio::time::{Instant, sleep, timeout};
-use tonic::transport::Endpoint;
 
 use crate::health::status::backup_of;
-use crate::{ReadOnly, Server};
+use crate::{ReadOnly, Server, Traffic};
 
 /// Longest delay of a stop. Kubernetes and systemd wait longer than that before they kill a process.
 pub(super) const TIME_MAX: Duration = Duration::from_secs(20);
@@ -37,7 +36,7 @@ pub async fn complete_backup(server: &Arc<Server>) -> Held {
     }
     let (deadline, held) =
         (Instant::now() + TIME_MAX, Held(status.nodes.iter().filter(|node| node.up).cloned().collect()));
-    held.ask(server, TIME_MAX).await;
+    let unheld = held.ask(server, TIME_MAX).await;
     let time = server.shards().map(|shard| server.directory.time(shard)).max().unwrap_or_default();
     server.want_backup_after(time);
     // A backup that fails already gets one more attempt, which may come at once.
@@ -55,7 +54,12 @@ pub async fn complete_backup(server: &Arc<Server>) -> Held {
         sleep(CHECK_INTERVAL).await;
         status = server.status().await;
     }
-    tracing::info!("the backup has all writes");
+    match unheld.is_empty() {
+        true => tracing::info!("the backup has all writes"),
+        false => {
+            tracing::warn!(nodes = ?unheld, "these nodes may have accepted writes that the backup lacks; keep the data directories")
+        }
+    }
     held
 }
 
@@ -70,16 +74,17 @@ impl Held {
         self.ask(server, Duration::ZERO).await;
     }
 
-    async fn ask(&self, server: &Server, time: Duration) {
+    /// Returns the nodes that have not confirmed.
+    async fn ask(&self, server: &Server, time: Duration) -> Vec<u64> {
         let node_id = server.directory.this_node();
         server.directory.hold_writes(node_id, time);
-        let calls = self.0.iter().filter(|node| node.node_id != node_id).map(|node| {
-            timeout(server.answer_timeout(node.node_id) * 2, async move {
-                let endpoint = Endpoint::from_shared(format!("http://{}", node.peer_address)).ok()?;
-                let mut admin = AdminClient::new(server.directory.peers.connector().connect(&endpoint).await.ok()?);
+        let calls = self.0.iter().map(|node| node.node_id).filter(|other| *other != node_id).map(|other| async move {
+            let call = async {
+                let mut admin = AdminClient::new(server.directory.connection(other, Traffic::Polls).ok()?);
                 admin.hold_writes(HoldWritesRequest { node_id, millis: time.as_millis() as u64 }).await.ok()
-            })
+            };
+            timeout(server.answer_timeout(other) * 2, call).await.ok().flatten().is_none().then_some(other)
         });
-        join_all(calls).await;
+        join_all(calls).await.into_iter().flatten().collect()
     }
 }

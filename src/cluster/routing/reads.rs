@@ -87,7 +87,10 @@ impl Router {
         match self.find(target, &read, consistency, deadline, Directory::replica).await? {
             Found::Output(encoded) => decode(encoded),
             Found::Rows(rows) if R::COST == Cost::Short => Ok(read.run(&rows, &|| true)?),
-            Found::Rows(rows) => Box::pin(self.run(R::COST, deadline, move |in_time| read.run(&rows, in_time))).await,
+            Found::Rows(rows) => {
+                let cost = (R::COST, read.namespace_id().into());
+                Box::pin(self.run(cost, deadline, move |in_time| read.run(&rows, in_time))).await
+            }
         }
     }
 
@@ -130,7 +133,8 @@ impl Router {
         let read = move |in_time: InTime<'_>| {
             local.run_all(&Vec::from_iter(views.iter().map(|(_, rows)| rows as &dyn Kv)), in_time)
         };
-        Ok(elsewhere.into_iter().fold(self.run(S::COST, deadline, read).await?, |here, part| search.merge(here, part)))
+        let here = self.run((S::COST, search.namespace_id().into()), deadline, read).await?;
+        Ok(elsewhere.into_iter().fold(here, |here, part| search.merge(here, part)))
     }
 
     /// Returns a linearizable view of a local replica, once it has caught up. Only the system shard and led shards surely have one.
@@ -249,19 +253,20 @@ impl Router {
         }
     }
 
-    /// Runs `work` where its cost allows.
+    /// Runs `work` where its cost allows, within the namespace's share.
     pub async fn run<T: Send + 'static>(
         &self,
-        cost: Cost,
+        (cost, namespace_id): (Cost, String),
         deadline: Instant,
         work: impl FnOnce(InTime<'_>) -> Decided<T> + Send + 'static,
     ) -> Result<T, FetchError> {
         let threads = match cost {
             Cost::Short => return Ok(work(&|| true)?),
+            Cost::Blocking => &self.blocking_reads,
             Cost::Long => &self.searches,
             Cost::Background => &self.background_searches,
         };
-        Ok(threads.run(deadline, work).await.map_err(FetchError::Reject)??)
+        Ok(threads.run(namespace_id, deadline, work).await.map_err(FetchError::Reject)??)
     }
 
     /// Returns the encoded output from the shard's leader.

@@ -68,6 +68,7 @@ pub struct Router {
     pub(super) remote_reads: Mutex<BTreeMap<u32, Instant>>,
     pub(super) searches: Searches,
     pub(super) background_searches: Searches,
+    pub(super) blocking_reads: Searches,
     pub(super) diagnosis: Box<dyn Diagnosis>,
 }
 
@@ -89,6 +90,7 @@ impl Router {
             remote_reads: Mutex::default(),
             searches: Searches::default(),
             background_searches: Searches::in_background(),
+            blocking_reads: Searches::of_single_objects(),
             polls: PollForwarder::new(options.reservations.clone(), options.groups.config().round_trip),
             proposer: Proposer::new(options.directory.clone(), options.hooks, options.reservations),
             proposal_client: ProposalClient::default(),

@@ -142,13 +142,15 @@ impl Core {
             let Some(places) = self.concurrency.queues.get_mut(&key) else { continue };
             let mut unknown = Vec::new();
             for (key, queue) in places.schedule.waiting.iter().filter_map(|key| self.queues.get_key_value(key)) {
+                // A key that holds places is counted along with the total. Otherwise it would still look full when the total has
+                // room again, and lose its turn.
                 let lanes = queue.blocked_lanes(now, LANES_MAX).into_iter();
+                let may_have_more_room = |key: &str| places.room_of_key(key) < Some(places.key_limit(key).into());
                 unknown.extend(
-                    lanes
-                        .filter(|lane| places.room_of_key(&lane.fairness_key).is_none())
-                        .map(|lane| (key.clone(), lane)),
+                    lanes.filter(|lane| may_have_more_room(&lane.fairness_key)).map(|lane| (key.clone(), lane)),
                 );
             }
+            unknown.sort_by_key(|(_, lane)| places.room_of_key(&lane.fairness_key).is_some());
             unknown.truncate(LANES_MAX);
             let count = places.begin_count(now, unknown);
             for (key, lane) in count.heads.keys() {

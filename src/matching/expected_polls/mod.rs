@@ -3,8 +3,8 @@
 //! Reserving a poll saves the `StartTask` log entry, but under load hardly any poll is parked: an SDK has few pollers,
 //! and they are busy receiving tasks. A worker that polls dozens of times a second will poll again within milliseconds,
 //! though. So a proposal may reserve that *expected poll*, and the started task is *held* in memory until the poll
-//! arrives. If the poll does not arrive, the task is returned and loses an attempt, so the queue backs off from
-//! guessing.
+//! arrives. If the poll does not arrive, the task is returned, and has waited in vain. So the queue backs
+//! off from guessing.
 //!
 //! ```text
 //!  expected ── reserve ─► reserved ── hold ─► held ── take_held ─► the worker's poll has the task
@@ -28,8 +28,8 @@ use super::types::{Started, span};
 const COUNTED_WAIT_MAX: i64 = 5 * span::SECOND / 1000;
 /// Maximum number of workers tracked per queue. If more workers share a queue, none of them is likely to be busy.
 const WORKERS_MAX: usize = 8;
-/// How long a started task is held for its expected poll, ns. Returning the task adds a timeout event to the workflow's
-/// history, so the hold must outlast a worker's brief pause.
+/// How long a started task is held for its expected poll, ns. A returned task needs its whole history, so the
+/// hold must outlast a worker's brief pause.
 const HOLD_TIMEOUT: i64 = 2 * span::SECOND;
 
 #[derive(Debug, Default)]

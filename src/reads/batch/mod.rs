@@ -13,7 +13,7 @@ use statemachine::op::Op;
 use statemachine::workflow::run;
 use statemachine::{Fault, Kv, Reject, standalone, tables};
 
-use crate::page::{PageRequest, merge_pages};
+use crate::page::{Limit, PageRequest, merge_pages};
 use crate::query::Query;
 use crate::requests::{
     Cost, CountTargets, FindTargets, FindUnreachedRun, FoundJob, GetJob, InTime, ListKind, Listed, PlanReset, Read,
@@ -42,7 +42,7 @@ impl Read for FindTargets {
 
 impl Search for FindTargets {
     fn merge(&self, one: Self::Output, other: Self::Output) -> Self::Output {
-        merge_pages(one, other, self.size)
+        merge_pages(one, other, Limit::of_page(self.size))
     }
 
     fn run_all(&self, shards: &[&dyn Kv], in_time: InTime<'_>) -> Decided<Self::Output> {
@@ -53,7 +53,7 @@ impl Search for FindTargets {
             true => chains::closed_since(until),
             false => self.query.clone(),
         })?;
-        let request = PageRequest { size: self.size, after: &self.after, in_time };
+        let request = PageRequest::new(self.size, &self.after, in_time);
         let mut page = Listed::from(visibility::page_of(shards, (&namespace, list), &query, &request)?);
         let continued = chains::Continued {
             namespace_id: &namespace.id,

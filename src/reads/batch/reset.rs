@@ -4,6 +4,8 @@ use proto::everstep::batch::v1::{Start, Target};
 use proto::temporal::api::batch::v1::BatchOperationReset;
 use proto::temporal::api::common::v1::{WorkflowExecution, reset_options};
 use proto::temporal::api::enums::v1::{EventType, ResetType};
+use proto::temporal::api::failure::v1::failure::FailureInfo;
+use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::workflowservice::v1::ResetWorkflowExecutionRequest;
 use statemachine::op::ResetWorkflow;
 use statemachine::op::op::Kind;
@@ -27,7 +29,10 @@ pub(super) fn op(
     let namespace_id = start.namespace.as_ref().map(|metadata| metadata.id.as_str()).unwrap_or_default();
     let (workflow_id, run_id) = (&target.workflow_id, &target.run_id);
     let base = run::find(rows, namespace_id, workflow_id, run_id)?.ok_or_else(|| run::missing(workflow_id, run_id))?;
-    let (run_id, event_id) = point(rows, &base, operation)?;
+    let (run_id, event_id) = match start.failed_step.map(|_| before_failed_step(rows, &base)).transpose()?.flatten() {
+        Some(event_id) => (base.row.run_id.clone(), event_id),
+        None => point(rows, &base, operation)?,
+    };
     let options = operation.options.clone().unwrap_or_default();
     #[expect(deprecated, reason = "clients still send the older settings")]
     let reset_reapply_type =
@@ -50,6 +55,31 @@ pub(super) fn op(
     let latest_run_id =
         if (is_by_query && !is_to_build) || options.current_run_only { base.row.run_id } else { String::new() };
     Ok(Kind::ResetWorkflow(ResetWorkflow { latest_run_id, namespace: start.namespace.clone(), request: Some(request) }))
+}
+
+/// Returns the end of the workflow task that began the step whose failure has ended the run.
+fn before_failed_step(rows: &dyn Kv, base: &Run) -> Decided<Option<i64>> {
+    let event = |id| tables::event(rows, base.key, id).map(|event| event.attributes);
+    let Some(Attributes::WorkflowExecutionFailedEventAttributes(failed)) = event(base.row.next_event_id - 1)? else {
+        return Ok(None);
+    };
+    let mut causes = std::iter::successors(failed.failure.as_ref(), |failure| failure.cause.as_deref());
+    let step = causes.find_map(|failure| match failure.failure_info.as_ref()? {
+        FailureInfo::ActivityFailureInfo(info) => Some(info.scheduled_event_id),
+        FailureInfo::ChildWorkflowExecutionFailureInfo(info) => Some(info.initiated_event_id),
+        FailureInfo::NexusOperationExecutionFailureInfo(info) => Some(info.scheduled_event_id),
+        _ => None,
+    });
+    // Some SDKs leave the event's id out, and a worker can send any.
+    let Some(step) = step.filter(|id| (1..base.row.next_event_id).contains(id)) else { return Ok(None) };
+    Ok(match event(step)? {
+        Some(Attributes::ActivityTaskScheduledEventAttributes(it)) => Some(it.workflow_task_completed_event_id),
+        Some(Attributes::StartChildWorkflowExecutionInitiatedEventAttributes(it)) => {
+            Some(it.workflow_task_completed_event_id)
+        }
+        Some(Attributes::NexusOperationScheduledEventAttributes(it)) => Some(it.workflow_task_completed_event_id),
+        _ => None,
+    })
 }
 
 /// Returns the run and the event to reset to.

@@ -73,6 +73,7 @@ fn translate(condition: &mut Expr, custom: &BTreeMap<String, i32>, precisions: &
 
 /// Replaces each time that a run must have by the period of UTC around it. Returns their number.
 fn widen(filter: &mut Filter, unit: i64) -> usize {
+    let period = i128::from(unit);
     match filter {
         Filter::And(parts) => parts.iter_mut().map(|part| widen(part, unit)).sum(),
         Filter::Compare(
@@ -80,8 +81,8 @@ fn widen(filter: &mut Filter, unit: i64) -> usize {
             Comparison::Equal,
             Value::Time(time),
         ) => {
-            let from = time.saturating_sub(time.rem_euclid(unit));
-            *filter = Filter::Between(field.clone(), Value::Time(from), Value::Time(from.saturating_add(unit - 1)));
+            let from = *time - time.rem_euclid(period);
+            *filter = Filter::Between(field.clone(), Value::Time(from), Value::Time(from + period - 1));
             1
         }
         _ => 0,

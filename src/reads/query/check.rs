@@ -211,7 +211,7 @@ impl<'n> Checker<'n> {
     fn literal(&mut self, expr: &Expr, named: &Named<'_>) -> Checked<Value<'static>> {
         if named.kind() == Kind::Datetime && matches!(expr, Expr::Function { .. } | Expr::Binary { .. }) {
             self.names_now = true;
-            return now::evaluate(expr, self.now).map(Value::Time);
+            return now::evaluate(expr, self.now).map(|time| Value::Time(time.into()));
         }
         constant(expr, named)
     }
@@ -306,7 +306,7 @@ fn constant(expr: &Expr, named: &Named<'_>) -> Checked<Value<'static>> {
 
 fn text_value(text: &str, named: &Named<'_>) -> Checked<Value<'static>> {
     if named.kind() == Kind::Datetime {
-        return rfc3339::nanos(text)
+        return rfc3339::exact_nanos(text)
             .map(Value::Time)
             .ok_or_else(|| Invalid::expression(format!("unable to parse datetime '{text}'")));
     }
@@ -326,7 +326,7 @@ fn text_value(text: &str, named: &Named<'_>) -> Checked<Value<'static>> {
 fn number_value(digits: &str, named: &Named<'_>) -> Checked<Value<'static>> {
     if let Ok(integer) = digits.parse::<i64>() {
         let is_time = named.kind() == Kind::Datetime;
-        return Ok(if is_time { Value::Time(integer) } else { Value::Integer(integer) });
+        return Ok(if is_time { Value::Time(integer.into()) } else { Value::Integer(integer) });
     }
     let Ok(float) = digits.parse::<f64>() else {
         return Err(Invalid::expression(format!("unable to parse {digits}")));

@@ -161,13 +161,18 @@ fn order(value: &Value<'_>, literal: &Value<'_>) -> Option<Ordering> {
     match (value, literal) {
         (Value::Text(a), Value::Text(b)) => Some(a.as_ref().cmp(b.as_ref())),
         (Value::Integer(a), Value::Integer(b)) => Some(a.cmp(b)),
-        (Value::Integer(a), Value::Float(b)) => (*a as f64).partial_cmp(b),
-        (Value::Float(a), Value::Integer(b)) => a.partial_cmp(&(*b as f64)),
+        (Value::Integer(a), Value::Float(b)) => order_numbers(*a, *b),
+        (Value::Float(a), Value::Integer(b)) => order_numbers(*b, *a).map(Ordering::reverse),
         (Value::Float(a), Value::Float(b)) => a.partial_cmp(b),
         (Value::Bool(a), Value::Bool(b)) => Some(a.cmp(b)),
         (Value::Time(a), Value::Time(b)) => Some(a.cmp(b)),
         _ => None,
     }
+}
+
+/// Compares without rounding: above 2^53, several integers have the same nearest float.
+fn order_numbers(integer: i64, float: f64) -> Option<Ordering> {
+    Some((integer as f64).partial_cmp(&float)?.then_with(|| i128::from(integer).cmp(&(float as i128))))
 }
 
 /// Returns true if the text contains `part`, which is in lower case.

@@ -175,6 +175,12 @@ impl Query {
         !self.order.is_empty()
     }
 
+    /// Returns whether a run can move in the order without closing.
+    pub fn may_reorder(&self) -> bool {
+        let changes = |field: &Field| matches!(field, Field::Attribute { .. } | Field::System(System::ExecutionStatus));
+        self.order.iter().any(|it| changes(&it.field))
+    }
+
     /// Appends bytes by which records sort as the ORDER BY says.
     pub fn write_sort_key(&self, record: &Record<'_>, key: &mut Vec<u8>) {
         self.order.iter().chain([&order::SortField::NEWEST_FIRST]).for_each(|field| field.write(record, key));

@@ -1,5 +1,7 @@
 //! Turns the fields of an ORDER BY into bytes that sort in the same order.
 
+use statemachine::rfc3339::saturate;
+
 use super::filter::{Field, System};
 use super::literal::status_name;
 use super::record::Record;
@@ -27,7 +29,14 @@ impl SortField {
         key.push(value.is_none().into());
         let start = key.len();
         match value {
-            Some(Value::Integer(number) | Value::Time(number)) => key.extend((number ^ i64::MIN).to_be_bytes()),
+            Some(Value::Integer(number)) => key.extend((number ^ i64::MIN).to_be_bytes()),
+            Some(Value::Time(time)) => {
+                let short = saturate(time);
+                key.extend((short ^ i64::MIN).to_be_bytes());
+                if matches!(short, i64::MIN | i64::MAX) {
+                    key.extend((time ^ i128::MIN).to_be_bytes());
+                }
+            }
             Some(Value::Float(number)) => {
                 // Adding zero turns -0 into 0.
                 let bits = (number + 0.0).to_bits().cast_signed();

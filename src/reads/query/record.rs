@@ -67,7 +67,7 @@ impl<'i> Record<'i> {
 }
 
 fn time(timestamp: Option<&prost_types::Timestamp>) -> Option<Value<'static>> {
-    timestamp.map(|timestamp| Value::Time(nanos_of_timestamp(timestamp)))
+    timestamp.map(|timestamp| Value::Time(nanos_of_timestamp(timestamp).into()))
 }
 
 fn text(text: &str) -> Option<Value<'_>> {

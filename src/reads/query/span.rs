@@ -3,6 +3,8 @@
 
 use proto::temporal::api::enums::v1::WorkflowExecutionStatus as Status;
 
+use statemachine::rfc3339::saturate;
+
 use super::filter::{Comparison, Field, Filter, System};
 use crate::search_attributes::Value;
 
@@ -49,6 +51,10 @@ impl Span {
     pub(super) const OPEN: Self = Self { open: Times::ALL, closed: Times::NONE };
     pub(super) const CLOSED: Self = Self { open: Times::NONE, closed: Times::ALL };
 
+    pub fn may_have_open_runs(self) -> bool {
+        self.open.from <= self.open.to
+    }
+
     pub(super) fn of(filter: &Filter) -> Self {
         match filter {
             Filter::And(parts) => parts.iter().map(Self::of).fold(Self::ALL, Self::and),
@@ -71,10 +77,12 @@ impl Span {
     fn compared(system: System, comparison: Comparison, value: &Value<'_>) -> Self {
         match (system, value) {
             (System::StartTime, Value::Time(time)) => {
-                let open = Times::that(comparison, *time);
+                let open = Times::that(comparison, saturate(*time));
                 Self { open, closed: Times { to: i64::MAX, ..open } }
             }
-            (System::CloseTime, Value::Time(time)) => Self { closed: Times::that(comparison, *time), ..Self::CLOSED },
+            (System::CloseTime, Value::Time(time)) => {
+                Self { closed: Times::that(comparison, saturate(*time)), ..Self::CLOSED }
+            }
             (System::ExecutionStatus, value) if comparison == Comparison::Equal => Self::of_status(value),
             // Open runs have no value for these attributes.
             (

@@ -24,7 +24,11 @@ const PAGE_ROWS_MAX: usize = 1_000_000;
 
 impl Read for GetStub {
     type Output = FoundStub;
-    const COST: Cost = Cost::Long;
+    const COST: Cost = Cost::Blocking;
+
+    fn namespace_id(&self) -> &str {
+        &self.namespace_id
+    }
 
     fn run(&self, rows: &dyn Kv, _: InTime<'_>) -> Decided<Self::Output> {
         let found = find_stub(rows, &self.namespace_id, (&self.workflow_id, &self.run_id))?;
@@ -34,7 +38,11 @@ impl Read for GetStub {
 
 impl Read for CountStubs {
     type Output = StubCount;
-    const COST: Cost = Cost::Long;
+    const COST: Cost = Cost::Blocking;
+
+    fn namespace_id(&self) -> &str {
+        &self.namespace_id
+    }
 
     fn run(&self, rows: &dyn Kv, in_time: InTime<'_>) -> Decided<Self::Output> {
         let prefix = StubKey::prefix(&self.namespace_id, &self.workflow_id, &self.run_id);
@@ -61,6 +69,10 @@ impl Read for ListArchiveFiles {
     type Output = ArchiveFiles;
     const COST: Cost = Cost::Long;
 
+    fn namespace_id(&self) -> &str {
+        &self.namespace_id
+    }
+
     fn run(&self, rows: &dyn Kv, _: InTime<'_>) -> Decided<Self::Output> {
         Ok(ArchiveFiles { files: tables::archive_files(rows, &self.namespace_id, self.last_day)? })
     }
@@ -80,6 +92,10 @@ impl Search for ListArchiveFiles {
 impl Read for CountWaiting {
     type Output = Backlog;
     const COST: Cost = Cost::Long;
+
+    fn namespace_id(&self) -> &str {
+        &self.namespace_id
+    }
 
     fn run(&self, rows: &dyn Kv, _: InTime<'_>) -> Decided<Self::Output> {
         let prefix = tables::archive_prefix(Table::ArchiveWaiting, &self.namespace_id);
@@ -109,6 +125,10 @@ impl Read for ListWaiting {
     type Output = WaitingRuns;
     const COST: Cost = Cost::Long;
 
+    fn namespace_id(&self) -> &str {
+        &self.namespace_id
+    }
+
     fn run(&self, rows: &dyn Kv, _: InTime<'_>) -> Decided<Self::Output> {
         let first = WaitingKey::new(&self.namespace_id, 0, RunKey::NONE);
         let page = first.page(rows, PAGE_RUNS_MAX.min(self.max as usize))?;
@@ -130,6 +150,10 @@ fn common_end(one: Bytes, other: Bytes) -> Bytes {
 impl Read for ListErased {
     type Output = ErasedRuns;
     const COST: Cost = Cost::Long;
+
+    fn namespace_id(&self) -> &str {
+        &self.namespace_id
+    }
 
     fn run(&self, rows: &dyn Kv, _: InTime<'_>) -> Decided<Self::Output> {
         let prefix = tables::erased_on(&self.namespace_id, self.day).done();

@@ -31,8 +31,9 @@ impl Read for CountRunning {
 
 fn count(rows: &dyn Kv, asked: &LimitedQueue) -> Result<Running, Fault> {
     let queue = required(queue_key(asked.queue.as_ref()))?;
-    let fence =
-        tables::fence(rows, &queue)?.map(|it| ShardFence { version: Some(it.version), epoch: it.epoch, node: it.node });
+    // A limit is not in force before it counts the work that was running.
+    let fence = tables::fence(rows, &queue)?.filter(|it| !it.is_adopting);
+    let fence = fence.map(|it| ShardFence { version: Some(it.version), epoch: it.epoch, node: it.node });
     let mut found =
         Running { fences: vec![fence.unwrap_or_default()], time: tables::shard_time(rows)?, ..Default::default() };
     for workflow_type in &asked.workflow_types {
@@ -80,6 +81,10 @@ impl Search for CountRunning {
 impl Read for FindHolders {
     type Output = DescribeConcurrencyResponse;
     const COST: Cost = Cost::Long;
+
+    fn namespace_id(&self) -> &str {
+        self.queue.as_ref().map_or("", |queue| &queue.namespace_id)
+    }
 
     fn run(&self, rows: &dyn Kv, _: InTime<'_>) -> Decided<Self::Output> {
         let (queue, key, mut found) =

@@ -43,6 +43,10 @@ impl Read for FindPinningSchedules {
     type Output = PinningSchedules;
     const COST: Cost = Cost::Long;
 
+    fn namespace_id(&self) -> &str {
+        &self.namespace_id
+    }
+
     fn run(&self, rows: &dyn Kv, _: InTime<'_>) -> Decided<Self::Output> {
         let (mut keys, mut found) = (Vec::new(), PinningSchedules::default());
         VisibleKey::scan(rows, &List::Schedules.id(&self.namespace_id), None, &mut |key, _| {

@@ -30,8 +30,10 @@ impl Read for GetActivityOutcome {
     type Output = service::PollActivityExecutionResponse;
 
     fn run(&self, rows: &dyn Kv, _: InTime<'_>) -> Decided<Self::Output> {
-        let (_, found) = activities::resolve(rows, &self.namespace_id, &self.activity_id, &self.run_id)?;
-        Ok(Self::Output { run_id: found.run_id, outcome: found.outcome, ..Default::default() })
+        let (key, found) = activities::resolve(rows, &self.namespace_id, &self.activity_id, &self.run_id)?;
+        let definition = found.outcome.as_ref().map(|_| statemachine::tables::definition(rows, key)).transpose()?;
+        let propagated_nexus_serialization_context = definition.and_then(|it| it.serialization_context);
+        Ok(Self::Output { run_id: found.run_id, outcome: found.outcome, propagated_nexus_serialization_context })
     }
 }
 
@@ -90,7 +92,11 @@ impl Read for super::GetLastOutcome {
 
 impl Read for DescribeSchedule {
     type Output = service::DescribeScheduleResponse;
-    const COST: Cost = Cost::Long;
+    const COST: Cost = Cost::Blocking;
+
+    fn namespace_id(&self) -> &str {
+        &self.namespace_id
+    }
 
     fn run(&self, rows: &dyn Kv, _: InTime<'_>) -> Decided<Self::Output> {
         schedules::describe(rows, &self.namespace_id, &self.schedule_id, now())
@@ -99,7 +105,11 @@ impl Read for DescribeSchedule {
 
 impl Read for GetMatchingTimes {
     type Output = service::ListScheduleMatchingTimesResponse;
-    const COST: Cost = Cost::Long;
+    const COST: Cost = Cost::Blocking;
+
+    fn namespace_id(&self) -> &str {
+        &self.namespace_id
+    }
 
     fn run(&self, rows: &dyn Kv, in_time: InTime<'_>) -> Decided<Self::Output> {
         schedules::matching_times(rows, &self.namespace_id, required(self.request.as_ref())?, in_time)
@@ -108,7 +118,7 @@ impl Read for GetMatchingTimes {
 
 impl Read for CheckTimeZone {
     type Output = Checked;
-    const COST: Cost = Cost::Long;
+    const COST: Cost = Cost::Blocking;
 
     fn run(&self, rows: &dyn Kv, _: InTime<'_>) -> Decided<Self::Output> {
         spec::check_zone(required(self.spec.as_ref())?, Rules::of_shard(rows)?).map(|()| Checked {})

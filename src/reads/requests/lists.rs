@@ -10,7 +10,7 @@ use super::{
     Cost, CountMatches, CountStoredBytes, CountTrend, InTime, ListPage, Listed, Read, Search, StatusCounts, Total,
     TrendCounts, open, required,
 };
-use crate::page::{PageRequest, merge_pages};
+use crate::page::{Limit, PageRequest, merge_pages};
 use crate::query::Query;
 use crate::trend::{PERIODS, Trend};
 use crate::{Decided, count, schedules, usage, visibility};
@@ -19,9 +19,18 @@ use crate::{Decided, count, schedules, usage, visibility};
 /// marked as incomplete.
 const SCAN_TIME: Duration = Duration::from_secs(4);
 
+fn request<'a>(page: &'a ListPage, in_time: InTime<'a>) -> PageRequest<'a> {
+    let ahead_bytes = page.ahead_bytes as usize;
+    PageRequest { as_of: page.as_of, ahead_bytes, ..PageRequest::new(page.size, &page.after, in_time) }
+}
+
 impl Read for ListPage {
     type Output = Listed;
     const COST: Cost = Cost::Long;
+
+    fn namespace_id(&self) -> &str {
+        self.scope.as_ref().map_or("", |scope| &scope.namespace_id)
+    }
 
     fn run(&self, rows: &dyn Kv, in_time: InTime<'_>) -> Decided<Self::Output> {
         self.run_all(&[rows], in_time)
@@ -30,12 +39,21 @@ impl Read for ListPage {
 
 impl Search for ListPage {
     fn merge(&self, one: Self::Output, other: Self::Output) -> Self::Output {
-        merge_pages(one, other, self.size)
+        let sorted = || {
+            let (Ok((namespace, list, now)), Some(Filter::Query(text))) = (open(self.scope.as_ref()), &self.filter)
+            else {
+                return None;
+            };
+            Some(
+                request(self, &|| true).limit(&Query::for_page_at(text, &namespace.search_attributes, list, now).ok()?),
+            )
+        };
+        merge_pages(one, other, sorted().unwrap_or(Limit::of_page(self.size)))
     }
 
     fn run_all(&self, shards: &[&dyn Kv], in_time: InTime<'_>) -> Decided<Self::Output> {
         let (namespace, list, now) = open(self.scope.as_ref())?;
-        let request = PageRequest { size: self.size, after: &self.after, in_time };
+        let request = request(self, in_time);
         let page = match required(self.filter.as_ref())? {
             Filter::Query(query) if list == List::Schedules => {
                 return schedules::Search::new(shards, &namespace, query, now)?.list(&request);
@@ -51,6 +69,10 @@ impl Search for ListPage {
 impl Read for CountMatches {
     type Output = StatusCounts;
     const COST: Cost = Cost::Long;
+
+    fn namespace_id(&self) -> &str {
+        self.scope.as_ref().map_or("", |scope| &scope.namespace_id)
+    }
 
     fn run(&self, rows: &dyn Kv, in_time: InTime<'_>) -> Decided<Self::Output> {
         let (namespace, list, now) = open(self.scope.as_ref())?;
@@ -75,6 +97,10 @@ impl Read for CountStoredBytes {
     type Output = Total;
     const COST: Cost = Cost::Long;
 
+    fn namespace_id(&self) -> &str {
+        self.scope.as_ref().map_or("", |scope| &scope.namespace_id)
+    }
+
     fn run(&self, rows: &dyn Kv, in_time: InTime<'_>) -> Decided<Self::Output> {
         Ok(Total { value: usage::stored_bytes(&[rows], &open(self.scope.as_ref())?.0, in_time)? })
     }
@@ -83,6 +109,10 @@ impl Read for CountStoredBytes {
 impl Read for CountTrend {
     type Output = TrendCounts;
     const COST: Cost = Cost::Long;
+
+    fn namespace_id(&self) -> &str {
+        self.scope.as_ref().map_or("", |scope| &scope.namespace_id)
+    }
 
     fn run(&self, rows: &dyn Kv, in_time: InTime<'_>) -> Decided<Self::Output> {
         self.run_all(&[rows], in_time)

@@ -26,6 +26,8 @@ pub type InTime<'t> = &'t dyn Fn() -> bool;
 pub enum Cost {
     /// In the caller's task.
     Short,
+    /// On a thread for reads of one object, which never wait for searches.
+    Blocking,
     /// On one of the threads for clients' searches.
     Long,
     /// On a thread for which no client's search waits.
@@ -38,6 +40,11 @@ pub trait Read: Named + Send + Sync + 'static {
     const COST: Cost = Cost::Short;
 
     fn run(&self, rows: &dyn Kv, in_time: InTime<'_>) -> Decided<Self::Output>;
+
+    /// Returns the namespace against whose share of the threads the read counts. Reads without one have a share together.
+    fn namespace_id(&self) -> &str {
+        ""
+    }
 }
 
 /// A read of all data shards.
@@ -58,15 +65,16 @@ pub trait Named: Message {
 
 /// A read that another node has sent.
 pub trait Received: Send {
-    fn cost(&self) -> Cost;
+    /// Returns the cost, and the namespace that bears it.
+    fn cost(&self) -> (Cost, String);
 
     /// Returns the encoded output.
     fn answer(&self, rows: &dyn Kv, in_time: InTime<'_>) -> Decided<Vec<u8>>;
 }
 
 impl<R: Read> Received for R {
-    fn cost(&self) -> Cost {
-        R::COST
+    fn cost(&self) -> (Cost, String) {
+        (R::COST, self.namespace_id().into())
     }
 
     fn answer(&self, rows: &dyn Kv, in_time: InTime<'_>) -> Decided<Vec<u8>> {

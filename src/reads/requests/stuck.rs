@@ -14,6 +14,10 @@ impl Read for FindStuckRuns {
     type Output = StuckGroups;
     const COST: Cost = Cost::Long;
 
+    fn namespace_id(&self) -> &str {
+        self.scope.as_ref().map_or("", |scope| &scope.namespace_id)
+    }
+
     fn run(&self, rows: &dyn Kv, in_time: InTime<'_>) -> Decided<Self::Output> {
         self.run_all(&[rows], in_time)
     }

@@ -65,7 +65,8 @@ impl Read for GetHistorySize {
     type Output = Total;
 
     fn run(&self, rows: &dyn Kv, _: InTime<'_>) -> Decided<Self::Output> {
-        Ok(Total { value: history::page_bytes(rows, &self.namespace_id, required(self.request.as_ref())?)? as i64 })
+        let request = required(self.request.as_ref())?;
+        Ok(Total { value: history::page_bytes(rows, &self.namespace_id, request, self.payload_bytes as usize)? as i64 })
     }
 }
 
@@ -78,11 +79,13 @@ impl Read for GetHistory {
             let (history, next) = blocking::in_place(|| history::read_reverse(rows, &self.namespace_id, request))?;
             return Ok(HistoryPage { history: Some(history), next, ..Default::default() });
         }
-        let read = || history::read(rows, &self.namespace_id, request);
+        let (key, run) = history::find(rows, &self.namespace_id, request)?;
+        let read = || history::read_of(rows, key, &run, request);
         // The close event is one recently written row, but reading a full page may block on the disk.
         Ok(match if request.close_event_only { read() } else { blocking::in_place(read) }? {
             Step::Page { history, raw, next } => {
-                HistoryPage { history: Some(history), raw, next, ..Default::default() }
+                let serialization_context = describe::serialization_context(rows, key, &run)?;
+                HistoryPage { history: Some(history), raw, next, serialization_context, ..Default::default() }
             }
             Step::Wait { token, .. } => HistoryPage { next: Some(token), must_wait: true, ..Default::default() },
         })
@@ -115,7 +118,9 @@ impl Read for GetUpdate {
             Progress::Accepted => (Stage::Accepted, None),
             Progress::Done(outcome) => (Stage::Completed, Some(outcome)),
         };
-        Ok(UpdateProgress { run_id: run.run_id, stage: stage.into(), outcome })
+        let request = outcome.as_ref().map(|_| outcome::accepted_request(rows, key, &self.update_id)).transpose()?;
+        let serialization_context = request.flatten().and_then(|it| it.propagated_nexus_serialization_context);
+        Ok(UpdateProgress { run_id: run.run_id, stage: stage.into(), outcome, serialization_context })
     }
 }
 
@@ -127,7 +132,7 @@ impl Read for GetUpdateLink {
         let (key, run) = resolve(rows, &named.namespace_id, &named.workflow_id, &named.run_id)?;
         let update = tables::update(rows, key, &named.update_id)?.unwrap_or_default();
         Ok(match update.accepted_event_id {
-            0 if self.has_outcome => links::to_rejected_update(&run),
+            0 if self.has_outcome => links::to_run(&run, "Update rejected"),
             _ if self.request_id.is_empty() => links::to_update(&run, &update),
             _ => links::to_update_request(&run, self.request_id.clone()),
         })
@@ -137,6 +142,10 @@ impl Read for GetUpdateLink {
 impl Read for GetCopies {
     type Output = GetCopiesResponse;
     const COST: Cost = Cost::Long;
+
+    fn namespace_id(&self) -> &str {
+        &self.namespace_id
+    }
 
     fn run(&self, rows: &dyn Kv, _: InTime<'_>) -> Decided<Self::Output> {
         let copied = self.runs.iter().map(|run| migration::copied(rows, &self.namespace_id, run));

@@ -127,7 +127,7 @@ impl<'a> Search<'a> {
     }
 
     fn records(&self, size: usize, after: &[u8], in_time: &dyn Fn() -> bool) -> Decided<Page> {
-        let request = PageRequest { size: size as i32, after, in_time };
+        let request = PageRequest::new(size as i32, after, in_time);
         visibility::list_at(self.shards, (self.namespace, List::Schedules), (self.text, self.now), &request)
     }
 

@@ -26,6 +26,7 @@ pub fn decide(
     ctx: &mut Context<'_, '_>,
     run: &mut Run,
     attributes: Option<&RequestCancelActivityTaskCommandAttributes>,
+    extras: Extras,
     completed_event_id: i64,
     identity: &str,
 ) -> Result<bool, Refused> {
@@ -49,7 +50,9 @@ pub fn decide(
         scheduled_event_id,
         workflow_task_completed_event_id: completed_event_id,
     };
-    let requested_event_id = run.add(ctx, Attributes::ActivityTaskCancelRequestedEventAttributes(requested))?;
+    let extras = if ctx.has(Rule::ActivityCancelHasExtras) { extras } else { Extras::default() };
+    let requested_event_id =
+        run.add_with(ctx, Attributes::ActivityTaskCancelRequestedEventAttributes(requested), extras)?;
     pending.iter().for_each(|activity| tell_worker(ctx, run, activity));
     let Some(mut activity) = pending.filter(|activity| !is_started(activity)) else { return Ok(false) };
     transitions::release(ctx, run, &mut activity);

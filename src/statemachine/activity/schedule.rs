@@ -71,33 +71,33 @@ pub fn dispatch(
             Ok(Some(started))
         }
         None => {
-            offer(ctx, run, &mut activity, &scheduled);
+            if let Some(id) = offer(ctx, run, &mut activity) {
+                let activity_task = Some(start::answer(run, &activity, &scheduled));
+                ctx.reserved.push(ReservationAnswer { id, activity_task, ..Default::default() });
+            }
             Ok(None)
         }
     }
 }
 
 /// Starts the activity for a parked poller that the proposal has reserved, or else puts the activity in the ready
-/// table.
-pub fn offer(
-    ctx: &mut Context<'_, '_>,
-    owner: &mut impl Owner,
-    activity: &mut Activity,
-    scheduled: &ActivityTaskScheduledEventAttributes,
-) {
+/// table. Returns the id of the reservation, which the caller answers with the task.
+pub fn offer(ctx: &mut Context<'_, '_>, owner: &mut impl Owner, activity: &mut Activity) -> Option<u64> {
     task_queue::route_activity(ctx, owner, activity);
     let queue = task_queue::ready_key_of_activity(owner, activity).queue;
     let is_limited = concurrency::activity::is_limited(ctx, &queue.namespace_id, &activity.task_queue);
     let must_wait =
         ctx.defer(is_limited) || owner.metadata().is_paused || !owner.is_settled_for(activity.queued_for.as_ref());
     let held = if must_wait { None } else { ctx.take_reservation(&queue) };
-    let Some(held) = held else { return transitions::make_ready(ctx, owner, activity) };
+    let Some(held) = held else {
+        transitions::make_ready(ctx, owner, activity);
+        return None;
+    };
     let poller = held.poller.unwrap_or_default();
     activity.last_deployment_version.clone_from(&activity.queued_for);
     cancel::note_control_queue(ctx, activity, &poller.control_queue);
     transitions::begin(ctx, owner, activity, &poller.identity, &poller.request_id);
-    let started = start::answer(owner, activity, scheduled);
-    ctx.reserved.push(ReservationAnswer { id: held.id, activity_task: Some(started), ..Default::default() });
+    Some(held.id)
 }
 
 /// Returns the Scheduled event with defaults filled in, or an error if the command is invalid.

@@ -7,6 +7,7 @@
 //! on all shards, and has counted afterwards, knows of every task that runs or can still start.
 
 pub(crate) mod activity;
+pub mod adopt;
 pub mod lane;
 pub mod limits;
 #[cfg(test)]
@@ -51,15 +52,25 @@ pub(crate) fn decide(ctx: &mut Context<'_, '_>, op: &Op) -> Decided<answer::Kind
     let stored = tables::fence(ctx.txn, &queue)?;
     let changed = match kind {
         op::Kind::Update(request) => return once(ctx, |ctx| limits::update(ctx, &queue, request)),
-        op::Kind::Copy(copy) => (stored.map(|fence| fence.version) == copy.replaces).then(|| Fence {
-            queue: op.queue.clone(),
-            version: copy.version,
-            workflow_types: copy.workflow_types.clone(),
-            ..Default::default()
+        op::Kind::Copy(copy) => (stored.as_ref().map(|fence| fence.version) == copy.replaces).then(|| {
+            let before = stored.unwrap_or_default();
+            let has_new_type = copy.workflow_types.iter().any(|limited| !before.workflow_types.contains(limited));
+            Fence {
+                queue: op.queue.clone(),
+                version: copy.version,
+                workflow_types: copy.workflow_types.clone(),
+                is_adopting: before.is_adopting || has_new_type && ctx.has(Rule::LimitsAdoptRunningWork),
+                ..Default::default()
+            }
         }),
         &op::Kind::BeginEpoch(BeginEpoch { version, epoch, node }) => stored
-            .filter(|fence| fence.version == version && fence.epoch < epoch)
+            .filter(|fence| fence.version == version && fence.epoch < epoch && !fence.is_adopting)
             .map(|fence| Fence { epoch, node, ..fence }),
+        op::Kind::Adopt(op) => {
+            let fence = stored.filter(|fence| fence.version == op.version && fence.is_adopting);
+            fence.iter().try_for_each(|fence| adopt::decide(ctx, (&queue, fence), op))?;
+            fence.filter(|_| op.is_finished).map(|fence| Fence { is_adopting: false, ..fence })
+        }
     };
     changed.iter().for_each(|fence| tables::put_fence(ctx.txn, &queue, fence));
     Ok(answer::Kind::Done(Done {}))

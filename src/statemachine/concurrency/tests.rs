@@ -28,7 +28,10 @@ fn a_late_op_cannot_bring_back_an_earlier_fence() {
     let copy = |replaces, version| Kind::Copy(CopyTypes { replaces, version, workflow_types: vec!["T".into()] });
     let begin = |version, epoch, node| Kind::BeginEpoch(BeginEpoch { version, epoch, node });
     assert_eq!(after(begin(1, 5, 1)), None);
-    assert_eq!(after(copy(None, 1)), Some((1, 0, 0)));
+    let adopted = |version| Kind::Adopt(Adopt { version, is_finished: true, ..Default::default() });
+    for kind in [copy(None, 1), begin(1, 5, 1), adopted(2), begin(1, 5, 1), adopted(1)] {
+        assert_eq!(after(kind), Some((1, 0, 0)));
+    }
     for kind in [begin(1, 5, 1), begin(1, 4, 2), begin(1, 5, 2), copy(None, 7)] {
         assert_eq!(after(kind), Some((1, 5, 1)));
     }

@@ -1,15 +1,13 @@
 //! A run takes a place when its first workflow task starts, and frees it when it closes. Its successor takes the place
 //! in that same entry.
 
-use proto::temporal::api::history::v1::history_event::Attributes;
-
 use super::{ACTIVITIES, Fence, HeldPlace};
 use crate::op::TaskRef;
 use crate::reject::Decided;
 use crate::state::Run as Row;
 use crate::tables::HolderKey;
-use crate::workflow::{Run, close, task};
-use crate::{Context, Fault, Reject, activity};
+use crate::workflow::{Run, task};
+use crate::{Context, Fault, Reject, Rule, activity, legacy};
 
 /// Returns the place that a run needs if its type is limited.
 pub fn place_for(run: &Row) -> HeldPlace {
@@ -17,7 +15,7 @@ pub fn place_for(run: &Row) -> HeldPlace {
     HeldPlace { task_queue: run.task_queue.clone(), workflow_type: run.workflow_type.clone(), key }
 }
 
-fn fence(ctx: &Context<'_, '_>, run: &Row) -> Result<Option<Fence>, Fault> {
+pub(crate) fn fence(ctx: &Context<'_, '_>, run: &Row) -> Result<Option<Fence>, Fault> {
     fence_of_type(ctx, &run.namespace_id, &run.task_queue, &run.workflow_type)
 }
 
@@ -40,28 +38,16 @@ pub(crate) fn must_begin_waiting(ctx: &Context<'_, '_>, run: &Row) -> Result<boo
     Ok(is_first && run.place.is_none() && !run.awaits_place && fence(ctx, run)?.is_some())
 }
 
-/// Lets a run wait for a place if it needs one. A cancel request ends a waiting run at once if none of its code has run,
-/// because the code could handle the request only with a place.
+/// Lets a run wait for a place if it needs one.
 pub(crate) fn wait_if_limited(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<()> {
     if must_begin_waiting(ctx, &run.row)? {
         task::unqueue(ctx, run);
         run.row.awaits_place = true;
     }
-    if run.row.awaits_place
-        && run.row.cancel_requested
-        && has_nothing_to_undo(&run.row)
-        && fence(ctx, &run.row)?.is_some()
-    {
-        close::end_running_task(ctx, run)?;
-        run.add(ctx, Attributes::WorkflowExecutionCanceledEventAttributes(Default::default()))?;
-        close::end_chain(ctx, run)?;
+    if run.row.awaits_place && !ctx.has(Rule::CanceledWaitersRun) {
+        legacy::canceled_waiters::end(ctx, run)?;
     }
     Ok(())
-}
-
-fn has_nothing_to_undo(run: &Row) -> bool {
-    let begins_anew = run.first_run_id == run.run_id || run.attempt > 1 || !run.cron_schedule.is_empty();
-    begins_anew && run.previous_started_event_id == 0 && run.problem_tasks == 0
 }
 
 /// Ends the wait of a run whose task is about to start.
@@ -104,7 +90,7 @@ pub(crate) fn free(ctx: &mut Context<'_, '_>, run: &mut Run) -> Result<(), Fault
     run.row.place.take().map_or(Ok(()), |place| super::free(ctx, &holder(run, *place)))
 }
 
-fn take(ctx: &mut Context<'_, '_>, run: &mut Run) -> Result<(), Fault> {
+pub(super) fn take(ctx: &mut Context<'_, '_>, run: &mut Run) -> Result<(), Fault> {
     run.row.place = Some(super::take(ctx, holder(run, place_for(&run.row)), &run.row.workflow_id, false)?);
     Ok(())
 }

@@ -132,6 +132,7 @@ fn start_new(
     super::callbacks::attach(ctx, &mut execution, &request.completion_callbacks, &request.request_id)?;
     let first_start = ctx.now.saturating_add(start_delay);
     let mut activity = evolve::scheduled(0, &scheduled, first_start, execution.next_stamp());
+    let mut reservation = None;
     if start_delay > 0 {
         activity.retry_due = first_start;
         deadlines::arm(ctx, &execution, &mut activity);
@@ -139,7 +140,7 @@ fn start_new(
     } else if execution.row.started_eagerly {
         transitions::begin(ctx, &mut execution, &mut activity, &request.identity, &request.request_id);
     } else {
-        schedule::offer(ctx, &mut execution, &mut activity, &scheduled);
+        reservation = schedule::offer(ctx, &mut execution, &mut activity);
     }
     let definition = Definition {
         scheduled: Some(scheduled),
@@ -152,6 +153,10 @@ fn start_new(
     };
     tables::put_definition(ctx.txn, key, &definition);
     list_entry::add(ctx, &execution, &definition)?;
+    if let Some(id) = reservation {
+        let activity_task = Some(task::of_attempt(&execution, &activity, definition));
+        ctx.reserved.push(op::ReservationAnswer { id, activity_task, ..Default::default() });
+    }
     execution.finish(ctx)?;
     Ok(eager_task(ctx, namespace, request, &run_id)?.unwrap_or_else(|| started(&run_id, true)))
 }

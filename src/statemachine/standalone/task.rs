@@ -1,9 +1,11 @@
 //! Workers' requests for standalone activity tasks: start, heartbeat, completion, failure and cancellation.
 
+use proto::everstep::standalone::v1::Definition;
+
 use super::{Execution, attempts};
 use crate::activity::owner::Owner;
 use crate::activity::{finish, heartbeat, start, transitions};
-use crate::op::{Done, TaskRef, answer, op::Kind};
+use crate::op::{ActivityTaskStarted, Done, TaskRef, answer, op::Kind};
 use crate::reject::Decided;
 use crate::state::Activity;
 use crate::tables;
@@ -49,9 +51,13 @@ fn start(ctx: &mut Context<'_, '_>, mut execution: Execution, op: checked::Start
     started(ctx, &execution, &activity)
 }
 
-/// Returns the task of a started attempt.
+/// Answers with the task of a started attempt.
 pub(super) fn started(ctx: &Context<'_, '_>, execution: &Execution, activity: &Activity) -> Decided<answer::Kind> {
     let definition = tables::definition(ctx.txn, execution.key)?;
+    Ok(answer::Kind::ActivityTaskStarted(of_attempt(execution, activity, definition)))
+}
+
+pub(super) fn of_attempt(execution: &Execution, activity: &Activity, definition: Definition) -> ActivityTaskStarted {
     let mut scheduled = definition.scheduled.unwrap_or_default();
     // Send the current timeouts, which may differ from the original options: the worker paces its heartbeats by them.
     scheduled.schedule_to_close_timeout = Some(duration(activity.schedule_to_close));
@@ -62,7 +68,7 @@ pub(super) fn started(ctx: &Context<'_, '_>, execution: &Execution, activity: &A
         response.scheduled_time = Some(timestamp(execution.row.schedule_time));
         response.propagated_nexus_serialization_context = definition.serialization_context;
     }
-    Ok(answer::Kind::ActivityTaskStarted(started))
+    started
 }
 
 fn take_back(

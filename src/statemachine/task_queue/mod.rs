@@ -85,7 +85,7 @@ pub fn queue_workflow_task(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<
         let poller = held.poller.unwrap_or_default();
         let worker = task.queued_for.clone();
         run.row.task = Some(task);
-        task::start(ctx, run, &poller.request_id, &poller.identity, worker.as_ref())?;
+        task::start(ctx, run, &poller, worker.as_ref())?;
         let workflow_task = task::started_answer(run);
         ctx.reserved.push(ReservationAnswer { id: held.id, workflow_task, ..Default::default() });
         return Ok(());

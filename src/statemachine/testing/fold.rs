@@ -178,7 +178,7 @@ fn project_row(mut row: Row) -> Row {
         task: row.task.filter(|task| task.attempt <= 1 && task.r#type() != Type::Speculative && !closed).map(|task| {
             crate::state::WorkflowTask {
                 scheduled_event_id: task.scheduled_event_id,
-                started_event_id: task.started_event_id,
+                started_event_id: if task.is_start_unwritten { 0 } else { task.started_event_id },
                 attempt: task.attempt,
                 ..Default::default()
             }
@@ -192,6 +192,7 @@ fn project_row(mut row: Row) -> Row {
         retention: 0,
         retention_deadline: 0,
         is_for_archive: false,
+        lacks_serialization_context: false,
         run_deadline: 0,
         first_task_deadline: 0,
         create_request_id: String::new(),

@@ -1,7 +1,5 @@
 //! The state machine under test, with a clock that only moves when a test moves it.
 
-use proto::temporal::api::deployment::v1::WorkerDeploymentOptions;
-
 use super::failures;
 use super::leader_state::LeaderState;
 use crate::limits::Limits;
@@ -186,20 +184,14 @@ impl Harness {
 
     /// Hands the first ready task of a queue to a worker.
     pub fn poll(&mut self, task_type: TaskType, queue: &str, worker: &str) -> Option<Answer> {
-        self.poll_as(task_type, queue, worker, None)
+        self.poll_as(task_type, queue, Poller { identity: worker.into(), ..Default::default() })
     }
 
-    /// Like [`Self::poll`], for a worker that may belong to a deployment.
-    pub(super) fn poll_as(
-        &mut self,
-        task_type: TaskType,
-        queue: &str,
-        worker: &str,
-        deployment: Option<WorkerDeploymentOptions>,
-    ) -> Option<Answer> {
+    /// Like [`Self::poll`], for any poller.
+    pub(super) fn poll_as(&mut self, task_type: TaskType, queue: &str, poller: Poller) -> Option<Answer> {
         let task = super::places::dispatch(self, task_type, queue)?;
         let request_id = format!("poll-{}", self.proposals);
-        let poller = Poller { identity: worker.into(), request_id, deployment, ..Default::default() };
+        let poller = Poller { request_id, ..poller };
         let kind = Kind::StartTask(StartTask { task: Some(task), poller: Some(poller) });
         Some(self.propose(kind).answer)
     }

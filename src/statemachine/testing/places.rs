@@ -12,12 +12,12 @@ use super::Harness;
 use super::script::{Script, Words};
 use crate::activity::transitions::is_started;
 use crate::concurrency::op::Kind;
-use crate::concurrency::{self, ACTIVITIES, BeginEpoch, CopyTypes, Execution, queue_of};
+use crate::concurrency::{self, ACTIVITIES, Adopt, BeginEpoch, CopyTypes, Execution, adopt, queue_of};
 use crate::deployment::version::task_queue_of;
 use crate::op::{self, StartTask, TaskRef};
 use crate::state::{Activity, Run};
 use crate::tables::{self, HolderKey, KeyReader, RunKey, Table};
-use crate::{MemoryKv, QueueKey, TaskType};
+use crate::{Fault, Kv, MemoryKv, QueueKey, TaskType};
 
 pub(super) fn step(script: &mut Script, verb: &str, words: &Words<'_>) -> bool {
     let harness = &mut script.harness;
@@ -35,6 +35,9 @@ pub(super) fn step(script: &mut Script, verb: &str, words: &Words<'_>) -> bool {
                         &queue,
                         Kind::Copy(CopyTypes { replaces, version, workflow_types }),
                     ));
+                    while let Some(adopt) = next_adoption(&harness.kv, &queue).expect("no fault") {
+                        harness.propose(adopt);
+                    }
                 }
                 harness.propose(concurrency::to_op(
                     &queue,
@@ -62,6 +65,17 @@ pub(super) fn step(script: &mut Script, verb: &str, words: &Words<'_>) -> bool {
         _ => return false,
     }
     true
+}
+
+/// Returns the op that a leader proposes next for the work that was running before a queue's limit, if any is left.
+pub fn next_adoption(kv: &dyn Kv, queue: &QueueKey) -> Result<Option<op::op::Kind>, Fault> {
+    let Some(fence) = tables::fence(kv, queue)?.filter(|fence| fence.is_adopting) else { return Ok(None) };
+    let mut adoptees = Vec::new();
+    for list in adopt::lists_of(queue) {
+        adoptees.extend(adopt::search(kv, (queue, &fence), *list, None)?.0);
+    }
+    let adopt = Adopt { version: fence.version, is_finished: adoptees.is_empty(), adoptees };
+    Ok(Some(concurrency::to_op(queue, Kind::Adopt(adopt))))
 }
 
 /// Returns a queue's first ready task as its home would mark it. Every activity counts, so that all scripts check the counts.

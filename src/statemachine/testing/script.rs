@@ -3,6 +3,7 @@
 //! ```text
 //! start wf=w queue=q                       poll-workflow queue=q
 //! complete start-timer=t:10s complete      fail-task   sticky=s:5s   force   inline
+//! poll-workflow expected    return-task    starts a task for a poll that has not arrived, and takes it back
 //! fail-task too-large|as-reset             complete bad-binary=sum
 //! define 30    complete memo=k:1000 attributes=1-15:2000    complete continue-as-new=k:1000   (see properties.rs)
 //! poll-activity queue=q                    complete-activity   fail-activity final   heartbeat   cancel-activity
@@ -131,6 +132,7 @@ impl Script {
             "poll-workflow" => self.poll(TaskType::Workflow, &words),
             "poll-activity" => self.poll(TaskType::Activity, &words),
             "complete" => self.complete(&words),
+            "return-task" => drop(self.propose(Kind::ReturnTask(op::ReturnTask { task: self.workflow_task.clone() }))),
             "fail-task" => self.fail_task(&words),
             "complete-activity" => self.complete_activity(&words),
             "fail-activity" => self.fail_activity(&words),
@@ -324,7 +326,13 @@ impl Script {
 
     fn poll(&mut self, task_type: TaskType, words: &Words<'_>) {
         let queue = queue_name(words.get("queue", "q"), deployments::named(words, "version").as_ref());
-        let answer = self.harness.poll_as(task_type, &queue, words.get("worker", "A"), deployments::worker(words));
+        let poller = op::Poller {
+            identity: words.get("worker", "A").into(),
+            deployment: deployments::worker(words),
+            is_expected: words.has("expected"),
+            ..Default::default()
+        };
+        let answer = self.harness.poll_as(task_type, &queue, poller);
         let Some(answer) = answer else { return self.say("nothing") };
         self.say(&print::answer(&answer));
         match answer.kind {

@@ -72,6 +72,15 @@ pub fn stored(kv: &dyn Kv, key: RunKey, row: &Update) -> Result<Outcome, Fault> 
     }
 }
 
+/// Returns the request of an update from the event that accepted it.
+pub fn accepted_request(kv: &dyn Kv, key: RunKey, update_id: &str) -> Result<Option<Request>, Fault> {
+    let accepted = tables::update(kv, key, update_id)?.map(|row| row.accepted_event_id).filter(|id| *id != 0);
+    Ok(match accepted.map(|id| tables::event(kv, key, id)).transpose()?.and_then(|event| event.attributes) {
+        Some(Attributes::WorkflowExecutionUpdateAcceptedEventAttributes(a)) => a.accepted_request,
+        _ => None,
+    })
+}
+
 /// Returns the update requests that a started workflow task delivers, in the order of admission.
 pub fn sent_with(kv: &dyn Kv, key: RunKey, run: &state::Run, stamp: u64) -> Result<Vec<Request>, Fault> {
     let mut requests = Vec::new();

@@ -10,7 +10,7 @@ use serde_json::Value;
 use crate::limits::Limits;
 use crate::op::NamespaceMetadata;
 use crate::workflow::evolve::is_null;
-use crate::{Format, Rule};
+use crate::{Format, Rule, rfc3339};
 
 /// Attributes that every run has and that callers cannot set.
 pub const SYSTEM: &[(&str, Type)] = &[
@@ -147,7 +147,9 @@ fn check_value(name: &str, kind: Type, payload: &Payload, format: Format) -> Res
         Value::Array(items) => items.len() <= 1 && items.iter().all(|item| is_of_type(kind, item)),
         scalar => is_of_type(kind, scalar),
     });
-    if fits {
+    let time = value.as_ref().filter(|_| kind == Type::Datetime).and_then(|it| it.get(0).unwrap_or(it).as_str());
+    let compares = !format.has(Rule::TimesMustCompare) || time.is_none_or(|time| rfc3339::nanos(time).is_some());
+    if fits && compares {
         return Ok(());
     }
     let shown = value.map_or_else(|| String::from_utf8_lossy(&payload.data).into_owned(), |value| shown(&value));

@@ -148,7 +148,7 @@ impl Run {
         extras: Extras,
         time: i64,
     ) -> Decided<i64> {
-        if task::is_speculative(self) {
+        if task::is_speculative(self) || task::is_start_unwritten(self) {
             task::write_events(ctx, self)?;
         }
         ctx.txn.budget.spend_steps(EVENT_STEPS)?;

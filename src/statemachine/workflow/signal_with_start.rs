@@ -23,10 +23,7 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: checked::SignalWithStart<'_>) -> De
     if let Some(run) = retried_calls::find_run(ctx, &namespace.id, &request.workflow_id)? {
         return Ok(answered(&run, run.was_created_by(&ctx.op_id)));
     }
-    if op.sent_since != 0
-        && ctx.has(Rule::SystemEndpoint)
-        && let Some(run) = signaled_before(ctx, &namespace.id, request, op.sent_since)?
-    {
+    if let Some(run) = signaled_before(ctx, &namespace.id, request, op.sent_since)? {
         return Ok(answered(&run, run.row.create_request_id == request.request_id));
     }
     let policies = Policies::of(request.workflow_id_reuse_policy(), conflict);
@@ -50,16 +47,24 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: checked::SignalWithStart<'_>) -> De
     }
 }
 
-/// Returns the run that has this signal. A new leader repeats a workflow's request, perhaps after that run has closed.
+/// Returns the run that has this signal, which may have closed. An SDK repeats its request within moments. A workflow's request
+/// is repeated by a new leader, however long ago it was first sent at `sent_since`.
 fn signaled_before(
     ctx: &Context<'_, '_>,
     namespace_id: &str,
     request: &SignalWithStartWorkflowExecutionRequest,
-    since: i64,
+    sent_since: i64,
 ) -> Decided<Option<Run>> {
+    let is_from_workflow = sent_since != 0 && ctx.has(Rule::SystemEndpoint);
+    if !is_from_workflow && !ctx.has(Rule::SignalWithStartIsRepeatable) {
+        return Ok(None);
+    }
     let has_it = |run: &Run| signal::is_repeated(ctx, run, &request.request_id);
     match super::run::find(ctx.txn, namespace_id, &request.workflow_id, "")? {
-        Some(latest) if !has_it(&latest)? => retried_calls::find_since(ctx, &latest, since, usize::MAX, has_it),
+        Some(latest) if !has_it(&latest)? => match is_from_workflow {
+            true => retried_calls::find_since(ctx, &latest, sent_since, usize::MAX, has_it),
+            false => retried_calls::find_earlier_run(ctx, &latest, has_it),
+        },
         latest => Ok(latest),
     }
 }
@@ -75,7 +80,7 @@ fn signaled(request: &SignalWithStartWorkflowExecutionRequest) -> WorkflowExecut
     }
 }
 
-/// Signals an open run. Unlike a plain signal, signal-with-start ends the run's start delay.
+/// Signals an open run. Unlike a plain signal, signal-with-start ends the run's start delay, and the wait of a retry or a cron run.
 fn signal_running(
     ctx: &mut Context<'_, '_>,
     mut run: Run,
@@ -86,14 +91,18 @@ fn signal_running(
     if !signal::is_repeated(ctx, &run, &request.request_id)? {
         let extras = Extras { links: request.links.clone(), ..Default::default() };
         signal::receive(ctx, &mut run, signaled(request), extras)?;
-        task::schedule(ctx, &mut run, 0)?;
+        if !(backs_off_after_continuing(&run) && ctx.has(Rule::SignalWithStartKeepsBackoff)) {
+            task::schedule(ctx, &mut run, 0)?;
+        }
         run.finish(ctx)?;
     }
     Ok(answer)
 }
 
-/// Returns the answer to a signal-with-start. `started` is true only for the op that started the run, not for another
-/// op with the same request id.
+fn backs_off_after_continuing(Run { row, .. }: &Run) -> bool {
+    row.first_task_deadline != 0 && row.first_run_id != row.run_id && row.attempt == 1 && row.cron_schedule.is_empty()
+}
+
 fn answered(run: &Run, started: bool) -> answer::Kind {
     answer::Kind::StartWorkflow(StartWorkflowAnswer { started, ..start::plain_answer(run) })
 }

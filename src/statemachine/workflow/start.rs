@@ -17,7 +17,7 @@ use super::run::Extras;
 use super::{Run, cron, evolve, retried_calls, task, terminate};
 use crate::deployment::route::Routes;
 use crate::deployment::{Version, overrides, version};
-use crate::op::{NamespaceMetadata, StartWorkflowAnswer, answer};
+use crate::op::{NamespaceMetadata, Poller, StartWorkflowAnswer, answer};
 use crate::reject::{Decided, code};
 use crate::state::{self, RequestIdInfo};
 use crate::tables::{DeadlineKey, DeadlineKind, RunKey};
@@ -77,7 +77,8 @@ fn start_new(
     first_task(ctx, &mut run, backoff)?;
     let mut eager_task = None;
     if eager {
-        task::start(ctx, &mut run, &request.request_id, &request.identity, worker.as_ref())?;
+        let (request_id, identity) = (request.request_id.clone(), request.identity.clone());
+        task::start(ctx, &mut run, &Poller { request_id, identity, ..Default::default() }, worker.as_ref())?;
         eager_task = task::started_answer(&run);
     }
     let answer = StartWorkflowAnswer { eager_task, ..started_answer(&run) };
@@ -391,6 +392,8 @@ pub fn create(ctx: &mut Context<'_, '_>, run_id: String, mut new: NewRun) -> Dec
         create_request_id: new.request_id.clone(),
         request_ids: [(new.request_id, info)].into(),
         next_event_id: 1,
+        lacks_serialization_context: ctx.has(Rule::SerializationContextIsNoted)
+            && new.started.propagated_nexus_serialization_context.is_none(),
         ..Default::default()
     };
     let mut run = Run::new(key, Box::new(row));

@@ -36,7 +36,7 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: checked::StartTask<'_>) -> Decided<
         return Ok(reject.into());
     }
     concurrency::workflow::admit(ctx, &mut run, wanted)?;
-    task::start(ctx, &mut run, &poller.request_id, &poller.identity, worker.as_ref())?;
+    task::start(ctx, &mut run, &poller, worker.as_ref())?;
     history_limits::enforce(ctx, &mut run)?;
     if !run.is_open() {
         run.finish(ctx)?;
@@ -48,7 +48,7 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: checked::StartTask<'_>) -> Decided<
 }
 
 /// Takes back a task whose poller went away before receiving it. An activity attempt simply becomes ready again,
-/// because its start has no event. A workflow task is timed out at once, without waiting for its deadline.
+/// because its start has no event. So does a workflow task without one. Any other is timed out at once.
 pub fn return_task(ctx: &mut Context<'_, '_>, op: checked::ReturnTask<'_>) -> Decided<answer::Kind> {
     let given = op.task;
     if given.task_type == TaskType::Activity as i32 {
@@ -58,8 +58,12 @@ pub fn return_task(ctx: &mut Context<'_, '_>, op: checked::ReturnTask<'_>) -> De
     if !task::is_running(&run, given) {
         return Err(Reject::workflow_task_not_found().into());
     }
-    task::time_out(ctx, &mut run, TimeoutType::StartToClose)?;
-    task::schedule(ctx, &mut run, 0)?;
+    if task::is_start_unwritten(&run) {
+        task::undo_start(ctx, &mut run)?;
+    } else {
+        task::time_out(ctx, &mut run, TimeoutType::StartToClose)?;
+        task::schedule(ctx, &mut run, 0)?;
+    }
     run.finish(ctx)?;
     Ok(answer::Kind::Done(Done {}))
 }

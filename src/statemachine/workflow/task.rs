@@ -9,6 +9,9 @@
 //!
 //! A task that only delivers updates is speculative: its events are written as soon as any other event is written, and
 //! never if the worker rejects all of the updates.
+//!
+//! A task may start for an expected poll, which has not arrived yet. Its Started event is then written with the next event, so
+//! that the start can be taken back if the worker has stopped polling.
 
 use proto::temporal::api::enums::v1::{TaskQueueKind, TimeoutType, WorkflowTaskFailedCause as Cause};
 use proto::temporal::api::failure::v1::Failure;
@@ -212,13 +215,7 @@ pub fn first_task_deadline(run: &Run) -> DeadlineKey {
 }
 
 /// Hands the scheduled task to a worker. The caller has checked that there is one and that it has not started.
-pub fn start(
-    ctx: &mut Context<'_, '_>,
-    run: &mut Run,
-    request_id: &str,
-    identity: &str,
-    worker: Option<&Version>,
-) -> Decided<()> {
+pub fn start(ctx: &mut Context<'_, '_>, run: &mut Run, poller: &op::Poller, worker: Option<&Version>) -> Decided<()> {
     disarm(ctx, run);
     let Some(task) = run.row.task.clone() else { return Ok(()) };
     if !task.sticky {
@@ -245,22 +242,43 @@ pub fn start(
     task.target_version_changed = target_version_changed;
     task.suggest_continue_as_new = !suggestion.is_empty();
     task.suggest_reasons = suggestion;
-    task.request_id = request_id.into();
-    task.identity = identity.into();
+    task.request_id.clone_from(&poller.request_id);
+    task.identity.clone_from(&poller.identity);
     task.started_time = ctx.now;
-    if task.r#type() == Type::Normal {
+    task.is_start_unwritten =
+        poller.is_expected && task.r#type() != Type::Transient && ctx.has(Rule::ExpectedPollsLeaveNoTrace);
+    if task.r#type() != Type::Normal {
+        task.started_event_id = task.scheduled_event_id + 1;
+    } else if task.is_start_unwritten {
+        task.started_event_id = run.row.next_event_id;
+    } else {
         let started = started_attributes(task);
         run.add(ctx, Attributes::WorkflowTaskStartedEventAttributes(started))?;
         run.end_batch();
-    } else {
-        task.started_event_id = task.scheduled_event_id + 1;
     }
-    run.row.last_started_identity = identity.into();
+    run.row.last_started_identity.clone_from(&poller.identity);
     let Some(task) = run.row.task.as_mut() else { return Ok(()) };
     task.deadline = ctx.now.saturating_add(task.start_to_close);
     let deadline = deadline(run.key, task, DeadlineKind::TaskStartToClose);
     deadline.put(ctx.txn, "");
     update::mark_sent(ctx, run)
+}
+
+/// Takes back a start that has no event. The task then waits in the normal queue, because its worker may be gone.
+pub fn undo_start(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<()> {
+    disarm(ctx, run);
+    update::mark_unsent(ctx, run)?;
+    run.row.sticky = None;
+    if is_speculative(run) {
+        drop_speculative(ctx, run);
+        return schedule_speculative(ctx, run);
+    }
+    let (stamp, queue) = (run.next_stamp(), run.row.task_queue.clone());
+    if let Some(task) = run.row.task.as_mut() {
+        (task.stamp, task.queue, task.sticky) = (stamp, queue, false);
+        (task.is_start_unwritten, task.started_event_id, task.started_time) = (false, 0, 0);
+    }
+    buffer::flush(ctx, run).map(drop)
 }
 
 fn started_attributes(task: &WorkflowTask) -> WorkflowTaskStartedEventAttributes {
@@ -292,10 +310,10 @@ fn suggest_continue_as_new(ctx: &Context<'_, '_>, run: &Run) -> Vec<i32> {
     reasons
 }
 
-/// Returns the events a transient or speculative task would have if they were written: Scheduled, and Started if a
-/// worker has the task. Workers see them; they are stored when the task leads to other events.
+/// Returns the events that a task would have if they were written: Scheduled for a transient or speculative task, and Started if
+/// a worker has the task. Workers see them; they are stored when the task leads to other events.
 pub fn unwritten_events(run: &crate::state::Run, task: &WorkflowTask) -> Vec<HistoryEvent> {
-    if task.r#type() == Type::Normal {
+    if task.r#type() == Type::Normal && !task.is_start_unwritten {
         return Vec::new();
     }
     let kind = if task.sticky { TaskQueueKind::Sticky } else { TaskQueueKind::Normal };
@@ -313,7 +331,9 @@ pub fn unwritten_events(run: &crate::state::Run, task: &WorkflowTask) -> Vec<His
         ..Default::default()
     };
     let scheduled = Attributes::WorkflowTaskScheduledEventAttributes(scheduled);
-    let mut events = vec![event(task.scheduled_event_id, task.scheduled_time, scheduled)];
+    let is_scheduled_unwritten = task.r#type() != Type::Normal;
+    let mut events =
+        Vec::from_iter(is_scheduled_unwritten.then(|| event(task.scheduled_event_id, task.scheduled_time, scheduled)));
     if task.started_event_id != 0 {
         let started = Attributes::WorkflowTaskStartedEventAttributes(started_attributes(task));
         events.push(event(task.started_event_id, task.started_time, started));
@@ -321,20 +341,21 @@ pub fn unwritten_events(run: &crate::state::Run, task: &WorkflowTask) -> Vec<His
     events
 }
 
-/// Writes the missing Scheduled and Started events of a transient or speculative task, which makes it a normal task.
+/// Writes the missing Scheduled and Started events of a task, which makes it a normal task.
 /// Also cancels the run's start delay, because this task then is the run's first task.
 pub fn write_events(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<()> {
     disarm_first_task(ctx, run);
     let Some(task) = run.row.task.as_mut() else { return Ok(()) };
     let unwritten = task.clone();
-    task.r#type = Type::Normal as i32;
+    (task.r#type, task.is_start_unwritten) = (Type::Normal as i32, false);
     for event in unwritten_events(&run.row, &unwritten) {
         let (Some(attributes), Some(time)) = (event.attributes, event.event_time) else { continue };
         run.add_at(ctx, attributes, Extras::default(), crate::time::nanos_of_timestamp(&time))?;
     }
     if let Some(written) = run.row.task.as_mut() {
         let (scheduled_event_id, started_event_id) = (written.scheduled_event_id, written.started_event_id);
-        *written = WorkflowTask { r#type: Type::Normal as i32, scheduled_event_id, started_event_id, ..unwritten };
+        *written = WorkflowTask { scheduled_event_id, started_event_id, is_start_unwritten: false, ..unwritten };
+        written.set_type(Type::Normal);
     }
     Ok(())
 }
@@ -342,6 +363,10 @@ pub fn write_events(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<()> {
 /// Returns whether the task only delivers updates and has no events yet.
 pub fn is_speculative(run: &Run) -> bool {
     run.row.task.as_ref().is_some_and(|task| task.r#type() == Type::Speculative)
+}
+
+pub fn is_start_unwritten(run: &Run) -> bool {
+    run.row.task.as_ref().is_some_and(|task| task.is_start_unwritten)
 }
 
 /// Removes a speculative task without a trace.

@@ -334,7 +334,8 @@ fn continue_run(
     let inline = request.return_new_workflow_task && run.row.task.is_some() && stays_on(ctx, &run, request)?;
     if inline {
         let request_id = ctx.call_id();
-        task::start(ctx, &mut run, &request_id, &request.identity, worker.as_ref())?;
+        let poller = crate::op::Poller { request_id, identity: request.identity.clone(), ..Default::default() };
+        task::start(ctx, &mut run, &poller, worker.as_ref())?;
     }
     history_limits::enforce(ctx, &mut run)?;
     if !run.is_open() {

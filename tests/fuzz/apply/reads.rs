@@ -56,12 +56,7 @@ pub fn check(world: &World) {
         let search_attributes = metadata.search_attributes.clone();
         let namespace = Namespace { id: metadata.id.clone(), search_attributes, ..Default::default() };
         for list in [List::Workflows, List::Schedules, List::Batches, List::Activities] {
-            no_fault(visibility::list(
-                &[kv],
-                (&namespace, list),
-                "",
-                &PageRequest { size: 0, after: &[], in_time: &|| true },
-            ));
+            no_fault(visibility::list(&[kv], (&namespace, list), "", &PageRequest::new(0, &[], &|| true)));
         }
     }
     assert_eq!(postings::check(kv, true), Ok(()));

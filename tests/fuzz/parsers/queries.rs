@@ -77,7 +77,7 @@ fn put_run(txn: &mut Txn<'_>, number: u8) {
 
 /// Returns `None` if the list is refused.
 fn page(kv: &MemoryKv, query: &str, size: i32, after: &[u8]) -> Option<Page> {
-    accepted(list(&[kv], (&NAMESPACE, List::Workflows), query, &PageRequest { size, after, in_time: &|| true }))
+    accepted(list(&[kv], (&NAMESPACE, List::Workflows), query, &PageRequest::new(size, after, &|| true)))
 }
 
 fn accepted<T>(read: Decided<T>) -> Option<T> {

@@ -17,7 +17,7 @@ pub fn token(input: &[u8]) {
     let (tokens, kind, namespace) = (Tokens::new(b"key"), TokenKind::ListPage, id_text(&[7; 16]));
     let open = |token: &[u8]| tokens.open::<ListPage>(kind, &namespace, token);
     assert_eq!(open(input), Err(BadToken::Unreadable));
-    let body = ListPage { after: input.to_vec().into() };
+    let body = ListPage { after: input.to_vec().into(), as_of: None };
     let sealed = tokens.seal(kind, &namespace, &body);
     assert_eq!(open(&sealed), Ok(body));
     assert_eq!(tokens.namespace_of(kind, &sealed).as_ref(), Ok(&namespace));

@@ -7,6 +7,7 @@ use statemachine::concurrency::{
 };
 use statemachine::deployment::version::task_queue_of;
 use statemachine::op::TaskRef;
+use statemachine::testing::places::next_adoption;
 use statemachine::{Kv, QueueKey, TaskType, tables};
 
 use crate::world::SYSTEM;
@@ -31,6 +32,11 @@ pub fn limit(world: &mut World, random: &mut Random) -> Checked {
         let (version, workflow_types) = (row.limits_version, limits::of_queue(&row).into_keys().collect());
         if replaces != Some(version) {
             world.call(random, shard, to_op(&queue, Kind::Copy(CopyTypes { replaces, version, workflow_types })))?;
+        }
+        // A shard may refuse the ops, and the next limit then goes on.
+        for _ in 0..3 {
+            let Some(adopt) = sound(next_adoption(&world.shards[shard].kv, &queue))? else { break };
+            world.call(random, shard, adopt)?;
         }
         world.call(
             random,

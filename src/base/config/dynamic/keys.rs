@@ -29,6 +29,8 @@ const PERSISTENCE: &str = "there is no separate database";
 const CONSTANT: &str = "Temporal's default applies";
 const PER_NODE: &str =
     "limits count for each node: divide the value by the number of nodes, and set it in `[frontend]`";
+const DISPATCH_RATE: &str =
+    "tasks are handed out without this limit: give each queue one with `temporal task-queue config set`";
 const ARCHIVAL: &str = "set `archive.storage`, and enable archival for each namespace";
 const VISIBILITY: &str = "lists are built in";
 const CACHES: &str = "there is no such cache";
@@ -166,6 +168,10 @@ pub const KEYS: &[Key] = &[
     key("matching.priorityLevels", Unsupported("there are five levels, and higher priority keys count as 5")),
     key("frontend.workflowRulesAPIsEnabled", OnlyOff("workflow rules are refused")),
     key("system.transactionSizeLimit", Nothing("the budget of a log entry grows with `limits.blob_bytes`")),
+    key("admin.matchingNamespaceToPartitionDispatchRate", Unsupported(DISPATCH_RATE)),
+    key("admin.matchingNamespaceTaskqueueToPartitionDispatchRate", Unsupported(DISPATCH_RATE)),
+    key("history.enableSignalWithStartRequestIdDeduplication", Always(true)),
+    key("history.enableResetWorkflowRequestIdDeduplication", Always(true)),
     key("frontend.globalRPS", OnlyOff(PER_NODE)),
     key("frontend.globalNamespaceRPS", OnlyOff(PER_NODE)),
     key("frontend.globalNamespaceRPS.visibility", OnlyOff(PER_NODE)),

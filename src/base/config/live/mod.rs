@@ -30,10 +30,18 @@ pub struct Resolved {
     /// The budget of a log entry that suffices for every scope.
     pub entry_steps: u64,
     entry_bytes: u64,
+    message_limits: MessageLimits,
     /// The defaults that replace values of the file.
     postponed: BTreeMap<String, String>,
     /// The cluster's policy, once it applies instead of the file's sections.
     policy: Option<Sections>,
+}
+
+/// The sizes that suffice for every scope, because a request's namespace is not known before it has been read.
+#[derive(Debug, Clone, Copy)]
+pub struct MessageLimits {
+    pub request_bytes: usize,
+    pub completion_bytes: usize,
 }
 
 /// What the system shard says about the configuration.
@@ -56,7 +64,12 @@ impl Resolved {
         }
         let budgets = by_name.values().chain([&cluster, file]).map(|config| config.core_limits());
         let (entry_steps, entry_bytes) = budgets.map(|it| (it.entry_steps, it.entry_bytes)).max().unwrap_or_default();
+        let most = |bytes: fn(&Config) -> usize| by_name.values().map(|it| bytes(it)).fold(bytes(&cluster), usize::max);
         Self {
+            message_limits: MessageLimits {
+                request_bytes: most(Config::request_bytes),
+                completion_bytes: most(Config::completion_bytes),
+            },
             version: stored.version,
             cluster,
             by_name,
@@ -77,7 +90,9 @@ impl Resolved {
         stored.scopes.retain(|_, scope| !scope.values.is_empty());
         for (name, scope) in &mut stored.scopes {
             let fields = scope.values.keys().filter_map(|key| Key::named(key)).map(Key::field);
-            scope.limits = self.of(name).core_limits().by_name(fields);
+            let followers =
+                scope.values.contains_key(Key::BlobBytes.name()).then_some(["buffered_bytes", "history_bytes"]);
+            scope.limits = self.of(name).core_limits().by_name(fields.chain(followers.into_iter().flatten()));
         }
         let default = statemachine::limits::Limits::default();
         if !stored.scopes.is_empty() && self.entry_steps > default.entry_steps {
@@ -178,6 +193,10 @@ impl LiveConfig {
     pub fn by_id(&self, namespace_id: &str) -> Arc<Config> {
         let current = self.current.read();
         current.by_id.get(namespace_id).unwrap_or(&current.cluster).clone()
+    }
+
+    pub fn message_limits(&self) -> MessageLimits {
+        self.current.read().message_limits
     }
 
     /// Returns the steps in a log entry's budget.

@@ -48,7 +48,8 @@ impl AdminService {
         self.require("live settings", Rule::LiveSettings).await?;
         self.server.directory.read_only().map_or(Ok(()), |why| Err(Status::failed_precondition(why.explain())))?;
         let (stored, rows) = self.stored_settings().await?;
-        let wanted = changed(stored.clone(), &request.changes, "").map_err(Status::invalid_argument)?;
+        let wanted = changed(stored.clone(), &request.changes, "", &self.server.directory.live.file)
+            .map_err(Status::invalid_argument)?;
         let namespaces = tables::namespaces(&rows, None, usize::MAX).map_err(internal)?;
         drop(rows);
         let name = |row: &statemachine::state::Namespace| row.info.as_ref().map(|info| info.name.clone());
@@ -63,7 +64,7 @@ impl AdminService {
         let resolved = Resolved::new(&live.file, &wanted);
         let notes = request.changes.iter().filter_map(|change| {
             let namespace = namespaces.iter().find(|row| name(row).as_ref() == Some(&change.namespace));
-            note(change, &stored, resolved.of(&change.namespace), namespace)
+            note(change, &stored, namespace)
         });
         let steps = [&Resolved::new(&live.file, &stored), &resolved].map(|it| it.entry_steps);
         let growth = (steps[1] > steps[0]).then(|| {
@@ -89,7 +90,8 @@ impl AdminService {
         if stored.version != request.version {
             return Err(Status::aborted(changed_meanwhile().message()));
         }
-        let mut wanted = changed(stored, &request.changes, &request.identity).map_err(Status::invalid_argument)?;
+        let mut wanted = changed(stored, &request.changes, &request.identity, &self.server.directory.live.file)
+            .map_err(Status::invalid_argument)?;
         Resolved::new(&self.server.directory.live.file, &wanted).add_limits(&mut wanted);
         self.commit(Kind::PutSettings(PutSettings { replaces: request.version, scopes: wanted.scopes })).await?;
         for SettingChange { namespace, key, value } in &request.changes {
@@ -148,7 +150,7 @@ impl Server {
 }
 
 /// Checks the changes, and returns the settings after them.
-fn changed(mut settings: Settings, changes: &[SettingChange], author: &str) -> Result<Settings, String> {
+fn changed(mut settings: Settings, changes: &[SettingChange], author: &str, file: &Config) -> Result<Settings, String> {
     let too_many = || format!("a cluster stores at most {VALUES_MAX} values of settings");
     if changes.len() > VALUES_MAX {
         return Err(too_many());
@@ -161,12 +163,13 @@ fn changed(mut settings: Settings, changes: &[SettingChange], author: &str) -> R
         if value.is_none() && values.remove(name).is_some() {
             continue;
         }
-        let (key, mut config) = (Key::parse(name)?, Config::default());
+        let (key, mut config) = (Key::parse(name)?, Config { frontend: file.frontend.clone(), ..Config::default() });
         if key.scope() == Scope::Cluster && namespace != CLUSTER {
             return Err(format!("{name} applies to the whole cluster, and cannot be set for a namespace"));
         }
         let Some(value) = value else { continue };
         key.set(&mut config, value)?;
+        config.check_payload_limits()?;
         let text = key.get(&config);
         if values.get(name).is_none_or(|old| old.text != text) {
             values.insert(
@@ -183,21 +186,16 @@ fn changed(mut settings: Settings, changes: &[SettingChange], author: &str) -> R
 fn note(
     change: &SettingChange,
     stored: &Settings,
-    after: &Config,
     namespace: Option<&statemachine::state::Namespace>,
 ) -> Option<String> {
     let (name, key) = (&change.key, Key::named(&change.key)?);
     let set_for =
         || stored.scopes.iter().filter(|(_, scope)| scope.values.contains_key(name)).map(|(namespace, _)| namespace);
-    let (others, message_max) = (set_for().filter(|it| *it != CLUSTER).count(), after.frontend.message_bytes_max);
+    let others = set_for().filter(|it| *it != CLUSTER).count();
     if change.value.is_none() && !set_for().any(|it| *it == change.namespace) {
         Some(format!("{name} was not set for {}", dangers::scope_name(&change.namespace)))
     } else if list::quota(key, namespace).is_some() {
         Some(format!("the namespace's quota overrides {name}: see `everstep namespace limits`"))
-    } else if key == Key::BlobBytes && after.limits.blob_bytes > message_max {
-        Some(format!(
-            "requests above {message_max} bytes are still refused: raise frontend.message_bytes_max in each node's file"
-        ))
     } else {
         (change.namespace == CLUSTER && others > 0)
             .then(|| format!("namespaces that keep their own value of {name}: {others}"))

@@ -171,7 +171,7 @@ pub fn execute(
         }
         CommandType::RequestCancelActivityTask => {
             let found = attributes!(RequestCancelActivityTaskCommandAttributes);
-            results.needs_task |= activity::cancel::decide(ctx, run, found, id, scope.identity)?;
+            results.needs_task |= activity::cancel::decide(ctx, run, found, extras, id, scope.identity)?;
         }
         CommandType::StartTimer => {
             timer::start(ctx, run, attributes!(StartTimerCommandAttributes), extras, id)?;
