@@ -65,6 +65,7 @@ const INTERNAL: &[&str] = &[
     "settings.proto",
     "concurrency.proto",
     "archive.proto",
+    "trouble.proto",
     "standby.proto",
     "time_zones.proto",
     "deployment.proto",

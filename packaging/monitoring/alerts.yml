@@ -94,6 +94,18 @@ groups:
         expr: max by (job, cluster, namespace, app_kubernetes_io_instance) (everstep_quarantined) > 0
         labels: { severity: page }
         annotations: { summary: "Workflows stand still because the server failed on them: see everstep quarantine list." }
+      # The other causes pass by themselves.
+      - alert: EverstepWorkflowTasksFail
+        expr: sum by (job, cluster, namespace, app_kubernetes_io_instance) (increase(failed_workflow_tasks{failure=~"NonDeterministicError|WorkflowWorkerUnhandledFailure|Bad.*"}[15m])) > 0
+        labels: { severity: ticket }
+        annotations: { summary: "Workflows stand still because their code fails: run `everstep attention`." }
+      - alert: EverstepHookFails
+        expr: |
+          sum by (job, cluster, namespace, app_kubernetes_io_instance) (increase(everstep_hook_notices_total{outcome=~"failed|expired"}[15m])) > 0
+          unless sum by (job, cluster, namespace, app_kubernetes_io_instance) (increase(everstep_hook_notices_total{outcome="delivered"}[15m])) > 0
+        for: 15m
+        labels: { severity: ticket }
+        annotations: { summary: "A hook's notices are not delivered: run `everstep hook list`." }
       - alert: EverstepWorkflowTaskTooLarge
         expr: sum by (job, cluster, namespace, app_kubernetes_io_instance) (increase(everstep_workflow_tasks_too_large_total[15m])) > 0
         labels: { severity: ticket }

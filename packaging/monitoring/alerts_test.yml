@@ -322,6 +322,24 @@ tests:
       - { expr: *firing, eval_time: 9m, exp_samples: [] }
       - { expr: *firing, eval_time: 17m, exp_samples: [{ labels: '{alertname="EverstepQuarantine",namespace="prod"}', value: 1 }] }
 
+  - name: workflow tasks fail
+    interval: 1m
+    input_series:
+      - { series: 'everstep_peers_down{job="pods",namespace="prod",instance="a"}', values: "0x300" }
+      - { series: 'failed_workflow_tasks{failure="NonDeterministicError",job="pods",namespace="prod",instance="a"}', values: "0x9 1x20" }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 9m, exp_samples: [] }
+      - { expr: *firing, eval_time: 17m, exp_samples: [{ labels: '{alertname="EverstepWorkflowTasksFail",namespace="prod"}', value: 1 }] }
+
+  - name: a hook fails
+    interval: 1m
+    input_series:
+      - { series: 'everstep_peers_down{job="pods",namespace="prod",instance="a"}', values: "0x300" }
+      - { series: 'everstep_hook_notices_total{outcome="failed",job="pods",namespace="prod",instance="a"}', values: "0x9 1+1x30" }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 20m, exp_samples: [] }
+      - { expr: *firing, eval_time: 30m, exp_samples: [{ labels: '{alertname="EverstepHookFails",namespace="prod"}', value: 1 }] }
+
   - name: a workflow task is too large
     interval: 1m
     input_series:

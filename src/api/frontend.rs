@@ -24,9 +24,9 @@ use proto::Message;
 use proto::temporal::api::enums::v1::NamespaceState;
 use proto::temporal::api::errordetails::v1::NamespaceInvalidStateFailure;
 use statemachine::op::op::Kind as OpKind;
-use statemachine::op::{self, NamespaceMetadata, answer};
+use statemachine::op::{self, answer};
 use statemachine::reject::code;
-use statemachine::time::nanos_or_zero;
+pub use statemachine::system::namespace::metadata as namespace_metadata;
 use statemachine::{Reject, Rule, state};
 use tokio::time::{Instant, timeout_at};
 
@@ -78,6 +78,8 @@ pub struct Frontend {
     authentication: Authentication,
     pub(crate) audit: Option<Arc<AuditLog>>,
     pub(crate) registrations: Registrations,
+    /// The web UI, which is built after this.
+    pub explainer: OnceLock<std::sync::Weak<dyn crate::Explainer>>,
     tokens: OnceLock<Tokens>,
 }
 
@@ -97,6 +99,7 @@ impl Frontend {
             matching,
             archive,
             config,
+            explainer: OnceLock::new(),
             kept_lists: KeptLists::new(memory.bytes),
             memory,
             quotas,
@@ -246,7 +249,9 @@ impl Frontend {
     pub fn task(&self, namespace: &state::Namespace, kind: TokenKind, token: &[u8]) -> Result<op::TaskRef, ApiError> {
         let is_imported = |task: &op::TaskRef| namespace.import_epoch != 0 && task.namespace_id == namespace.id;
         let foreign = |reject| foreign_task(kind, token).filter(is_imported).ok_or(reject);
-        Ok(self.tokens()?.open_task(kind, &namespace.id, token).or_else(foreign)?)
+        let task = self.tokens()?.open_task(kind, &namespace.id, token).or_else(foreign)?;
+        self.matching.liveness().note_call(task.worker);
+        Ok(task)
     }
 
     // ---- ops ----
@@ -415,17 +420,6 @@ pub fn namespace_error(error: NamespaceError, name: &str) -> ApiError {
 
 pub fn name_of(namespace: &state::Namespace) -> &str {
     namespace.info.as_ref().map(|info| info.name.as_str()).unwrap_or_default()
-}
-
-/// Returns the properties of a namespace that ops on its workflows need.
-pub fn namespace_metadata(namespace: &state::Namespace) -> NamespaceMetadata {
-    let config = namespace.config.as_ref();
-    NamespaceMetadata {
-        id: namespace.id.clone(),
-        name: name_of(namespace).to_owned(),
-        retention: nanos_or_zero(config.and_then(|config| config.workflow_execution_retention_ttl.as_ref())),
-        search_attributes: namespace.search_attributes.clone(),
-    }
 }
 
 /// Returns true if the namespace marks worker binaries with this checksum as bad.

@@ -51,3 +51,4 @@ pub use operator_service::OperatorService;
 pub use server::serve;
 pub use workflow_service::WorkflowService;
 pub use workflow_service::concurrency::ConcurrencyService;
+pub use workflow_service::trouble::Explainer;

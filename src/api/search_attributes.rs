@@ -16,10 +16,9 @@ pub fn prepare(
 ) -> Result<(), Reject> {
     let Some(attributes) = sent.as_mut() else { return Ok(()) };
     // Callers copy the attributes of listed runs, including those that the server derives.
-    let derived = [attributes::FAIRNESS_KEY, attributes::PRIORITY_KEY, attributes::WAITS_FOR];
     attributes
         .indexed_fields
-        .retain(|name, _| !derived.contains(&name.as_str()) || namespace.search_attributes.contains_key(name));
+        .retain(|name, _| !attributes::is_derived(name) || namespace.search_attributes.contains_key(name));
     let limits = config.core_limits();
     let mut checked =
         attributes::check(namespace, attributes, Format::NEWEST, &limits).map_err(Reject::invalid_argument)?;

@@ -11,6 +11,7 @@ use futures::future::{FutureExt, OptionFuture, join, ready};
 use proto::everstep::archive::v1::archive_service_server::ArchiveServiceServer;
 use proto::everstep::concurrency::v1::concurrency_service_server::ConcurrencyServiceServer;
 use proto::everstep::migration_service::v1::migration_service_server::MigrationServiceServer;
+use proto::everstep::trouble::v1::trouble_service_server::TroubleServiceServer;
 use proto::grpc::health::v1::health_server::HealthServer;
 use proto::temporal::api::operatorservice::v1::operator_service_server::OperatorServiceServer;
 use proto::temporal::api::workflowservice::v1::workflow_service_server::WorkflowServiceServer;
@@ -32,6 +33,7 @@ use super::interceptor::InterceptorLayer;
 use super::migration::{MigrationService, same_cluster};
 use super::operator_service::OperatorService;
 use super::workflow_service::WorkflowService;
+use super::workflow_service::trouble::TroubleService;
 use super::{ConcurrencyService, connections, memory};
 
 /// Maximum number of concurrent requests on one connection. A worker keeps only a few dozen polls open, but a client
@@ -141,6 +143,8 @@ fn routes(parts: &ApiParts, frontend: Arc<Frontend>, serving: watch::Receiver<bo
         .max_decoding_message_size(message_bytes_max.max(IMPORT_BYTES_MIN).saturating_add(MIGRATION_OVERHEAD_BYTES));
     let concurrency = ConcurrencyServiceServer::new(ConcurrencyService { frontend: frontend.clone() })
         .max_decoding_message_size(message_bytes_max);
+    let trouble = TroubleServiceServer::new(TroubleService { frontend: frontend.clone() })
+        .max_decoding_message_size(message_bytes_max);
     let archive = ArchiveServiceServer::new(ArchiveService { frontend: frontend.clone() })
         .max_decoding_message_size(message_bytes_max);
     let operator = OperatorServiceServer::new(OperatorService::new(frontend))
@@ -155,6 +159,7 @@ fn routes(parts: &ApiParts, frontend: Arc<Frontend>, serving: watch::Receiver<bo
         .add_service(migration)
         .add_service(concurrency)
         .add_service(archive)
+        .add_service(trouble)
         .add_service(health)
         .add_service(reflection().build_v1().context("the API's descriptors")?)
         .add_service(reflection().build_v1alpha().context("the API's descriptors")?);

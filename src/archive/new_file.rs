@@ -27,7 +27,7 @@ pub(crate) struct NewFile {
 impl NewFile {
     /// Adds a run with its compressed record. Returns the size of its entry.
     pub(crate) fn add(&mut self, key: WaitingKey, run: &Run, record: &[u8]) -> usize {
-        let info = Bytes::from(visibility::info_with_priority(run).encode_to_vec());
+        let info = Bytes::from(visibility::listed_info(run).encode_to_vec());
         let entry_bytes = info.len();
         self.first_start_time = Some(self.first_start_time.map_or(run.start_time, |first| first.min(run.start_time)));
         let (offset, bytes, digest) = (self.records.len() as u64, record.len() as u64, digest(record));

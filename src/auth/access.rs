@@ -5,6 +5,7 @@ use super::permissions::Roles;
 
 const WORKFLOW_SERVICE: &str = "temporal.api.workflowservice.v1.WorkflowService";
 const CONCURRENCY_SERVICE: &str = "everstep.concurrency.v1.ConcurrencyService";
+const TROUBLE_SERVICE: &str = "everstep.trouble.v1.TroubleService";
 const ARCHIVE_SERVICE: &str = "everstep.archive.v1.ArchiveService";
 const OPERATOR_SERVICE: &str = "temporal.api.operatorservice.v1.OperatorService";
 
@@ -68,6 +69,10 @@ const MANAGING: &[&str] = &[
     "RegisterNamespace",
     "RemoveSearchAttributes",
     "UpdateNamespace",
+    // The URL of a hook is often a secret.
+    "ListHooks",
+    "TestHook",
+    "UpdateHook",
 ];
 
 impl Access {
@@ -79,9 +84,8 @@ impl Access {
             ("grpc.reflection.v1.ServerReflection" | "grpc.reflection.v1alpha.ServerReflection", _)
             | (WORKFLOW_SERVICE, "ListNamespaces") => (Scope::Anywhere, ANY),
             (WORKFLOW_SERVICE, "GetClusterInfo" | "GetSearchAttributes") => (Scope::Cluster, READ),
-            (WORKFLOW_SERVICE | CONCURRENCY_SERVICE, _) | (OPERATOR_SERVICE, "ListSearchAttributes") => {
-                (Scope::Namespace, in_namespace(method))
-            }
+            (WORKFLOW_SERVICE | CONCURRENCY_SERVICE | TROUBLE_SERVICE, _)
+            | (OPERATOR_SERVICE, "ListSearchAttributes") => (Scope::Namespace, in_namespace(method)),
             (OPERATOR_SERVICE, _) if MANAGING.contains(&method) => (Scope::Namespace, MANAGE),
             (ARCHIVE_SERVICE, _) => (Scope::Namespace, MANAGE),
             _ => (Scope::Cluster, MANAGE),

@@ -39,7 +39,7 @@ impl Grant {
         self.roles.overlap(Roles::READER)
     }
 
-    pub fn caller(&self) -> &Caller {
+    pub fn caller(&self) -> &Arc<Caller> {
         &self.caller
     }
 

@@ -60,6 +60,7 @@ pub enum Safeguard {
     Tombstones,
     SingleFounding,
     DispatchedPlaces,
+    HearingNodes,
     OnlyVoterAsks,
     CatchUp,
     SealAtLeader,

@@ -153,7 +153,6 @@ pub(super) async fn run(Args { command, output }: Args) -> anyhow::Result<()> {
     let limit = client.update_concurrency(request).await.map_err(refusal)?.into_inner().limit;
     let note = match before {
         Some(before) if before == limit => "Nothing has changed.\n",
-        Some(None) => "Those that are running already do not count.\n",
         _ => "",
     };
     let limit = limit.unwrap_or_default();

@@ -25,6 +25,7 @@ mod connection;
 pub mod dev;
 mod encryption;
 mod health;
+mod hook;
 mod ignored;
 mod init;
 mod inspect;
@@ -41,6 +42,7 @@ mod start_dev;
 mod stop;
 mod table;
 mod tls;
+mod trouble;
 
 /// Version of the Temporal server that Everstep behaves like.
 const TEMPORAL_SERVER: &str = "1.31.2";
@@ -119,6 +121,14 @@ enum Command {
     Namespace(namespace::Args),
     /// Limit how many workflows or activities run at once, in total and for each fairness key.
     Concurrency(concurrency::Args),
+    /// Say what a workflow is waiting for, and why it is stuck.
+    Explain(trouble::ExplainArgs),
+    /// List the workflows that make no progress, grouped by their reasons.
+    Attention(trouble::AttentionArgs),
+    /// Run failed workflows again from the steps that made them fail. No completed step runs again.
+    Resume(trouble::ResumeArgs),
+    /// Start a workflow or call a URL when workflows end, or stay in trouble.
+    Hook(hook::Args),
     /// Show and set the namespaces that may call a Nexus endpoint.
     Nexus(nexus::Args),
     /// List and release quarantined workflows, schedules, activities and batch operations.
@@ -199,6 +209,10 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
             Command::Config(args) => return config::run(&args).await,
             Command::Health(args) => health::run(args).await,
             Command::Concurrency(args) => concurrency::run(args).await,
+            Command::Explain(args) => trouble::explain(args).await,
+            Command::Attention(args) => trouble::attention(args).await,
+            Command::Resume(args) => trouble::resume(args).await,
+            Command::Hook(args) => hook::run(args).await,
             Command::Tls(args) => tls::run(args),
             Command::Key(args) => key::run(args).await,
             Command::Namespace(args) => namespace::run(args).await,

@@ -15,6 +15,7 @@
 //!                        RoutingChanged   ─► deployments ─► propose copies of the routing, and moves of ready tasks
 //!                        without effects:    queries     ─► wait for a run's next workflow task
 //!                                            postings    ─► propose index entries for runs older than the list index
+//!                                            trouble     ─► judge workers, note long waits, deliver the notices of hooks
 //!                                            left_behind ─► after a loss of entries, delete the runs of deleted namespaces
 //! ```
 //!
@@ -44,6 +45,7 @@ mod running_tasks;
 mod sweep;
 mod task_proposals;
 mod task_source;
+mod trouble;
 mod worker_commands;
 
 pub use backlog::report_backlogs;
@@ -57,3 +59,4 @@ pub use reservations::PollerReservations;
 pub use running_tasks::count_running_tasks;
 pub use task_proposals::{TASK_REQUESTS_MAX, TaskProposer, TaskRequest};
 pub use task_source::ReadyTaskSource;
+pub use trouble::{HookSender, is_held, listen_to_workers};

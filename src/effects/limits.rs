@@ -19,8 +19,10 @@ pub(crate) const RECHECK_DELAY: Duration = Duration::from_millis(200);
 
 /// Runs while this node leads the data shard.
 pub(crate) async fn copy_limits(shard: u32, router: Arc<Router>, changed: Arc<Notify>) {
-    let pass =
-        || async { Ok(copy_if_different(shard, &router).await?.min(crate::fences::update(shard, &router).await?)) };
+    let pass = || async {
+        let limits = copy_if_different(shard, &router).await?.min(crate::trouble::copy_hooks(shard, &router).await?);
+        Ok(limits.min(crate::fences::update(shard, &router).await?))
+    };
     repeat(shard, changed, pass).await;
 }
 

@@ -21,7 +21,7 @@ use super::postings::make_postings;
 use super::ready_tasks::offer_ready_tasks;
 use super::sweep::sweep;
 use super::worker_commands::{self, Cancellation};
-use super::{CallbackSender, NexusSender};
+use super::{CallbackSender, NexusSender, trouble};
 
 /// Maximum number of ready tasks queued between the apply thread and matching. The scan of the ready table finds the
 /// rest.
@@ -251,9 +251,19 @@ impl LedShard {
             tasks.restart_until("batch operations", stop, move || process(shard, batches.clone()));
             let (upload, flushed) = (context.archive.clone(), self.archive.clone());
             tasks.restart_until("archive", stop, move || upload(shard, flushed.clone()));
+            start_trouble(shard, stop, tasks, context);
             let deleter = router.clone();
             tasks.restart_until("runs left behind", stop, move || watch_left_behind(shard, deleter.clone()));
             tasks.restart_until("index of lists", stop, move || make_postings(shard, router.clone()));
         }
     }
+}
+
+fn start_trouble(shard: u32, stop: &CancellationToken, tasks: &Tasks, context: &LeaderContext) {
+    let LeaderContext { router, matching, .. } = context.clone();
+    tasks.restart_until("dead workers", stop, move || trouble::judge_workers(shard, router.clone(), matching.clone()));
+    let LeaderContext { router, matching, .. } = context.clone();
+    tasks.restart_until("long waits", stop, move || trouble::note_waits(shard, router.clone(), matching.clone()));
+    let LeaderContext { router, config, .. } = context.clone();
+    tasks.restart_until("hooks", stop, move || trouble::deliver_notices(shard, router.clone(), config.clone()));
 }

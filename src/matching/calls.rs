@@ -29,6 +29,7 @@ pub enum Call {
     ForgetPolls(peer::ForgetPollsRequest),
     DescribeQueue(peer::DescribeQueueRequest),
     FindWorkers(peer::FindWorkersRequest),
+    GetSigns(peer::GetSignsRequest),
     TakePage(peer::TakePageRequest),
 }
 
@@ -45,6 +46,7 @@ pub enum Reply {
     ForgetPolls(peer::ForgetPollsResponse),
     DescribeQueue(Box<peer::DescribeQueueResponse>),
     FindWorkers(peer::FindWorkersResponse),
+    GetSigns(peer::GetSignsResponse),
     TakePage(peer::TakePageResponse),
 }
 
@@ -65,6 +67,7 @@ pub async fn send(peer: Peer, call: Call) -> Result<Reply, Status> {
             Reply::DescribeQueue(Box::new(client.describe_queue(request).await?.into_inner()))
         }
         Call::FindWorkers(request) => Reply::FindWorkers(client.find_workers(request).await?.into_inner()),
+        Call::GetSigns(request) => Reply::GetSigns(client.get_signs(request).await?.into_inner()),
         Call::TakePage(request) => Reply::TakePage(client.take_page(request).await?.into_inner()),
     })
 }

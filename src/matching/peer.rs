@@ -120,6 +120,13 @@ impl MatchingRpc for PeerService {
         Ok(Response::new(peer::TakePageResponse { page: self.matching.take_page_here(request.get_ref()) }))
     }
 
+    async fn get_signs(
+        &self,
+        request: Request<peer::GetSignsRequest>,
+    ) -> Result<Response<peer::GetSignsResponse>, Status> {
+        Ok(Response::new(self.matching.liveness().signs(request.get_ref())))
+    }
+
     async fn find_workers(
         &self,
         request: Request<peer::FindWorkersRequest>,

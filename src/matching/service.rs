@@ -53,6 +53,7 @@ pub(super) struct Shared {
     pub(super) send_queues: SendQueues,
     pub(super) queries: Queries,
     pub(super) workers: Workers,
+    pub(super) liveness: super::Liveness,
     clock: Clock,
     /// Runtime on which to spawn futures. Matching is also called from Raft apply threads, which are outside any
     /// runtime.
@@ -108,6 +109,7 @@ impl Matching {
             send_queues: SendQueues::new(limits.offers_per_peer),
             queries: Queries::new(limits.queries, clock.now() as u64),
             workers: Workers::default(),
+            liveness: Default::default(),
             clock,
             runtime: Handle::current(),
             changed: Notify::new(),

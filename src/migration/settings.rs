@@ -69,7 +69,7 @@ impl Names {
 
 pub fn is_custom(name: &str) -> bool {
     !name.starts_with("Temporal")
-        && name != attributes::WAITS_FOR
+        && !attributes::is_derived(name)
         && attributes::SYSTEM.iter().all(|(known, _)| *known != name)
         && attributes::PREDEFINED.iter().all(|(known, ..)| *known != name)
 }

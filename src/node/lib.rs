@@ -43,7 +43,7 @@ use everstep_cluster::{
 use everstep_effects::{
     CallbackSender, DispatcherParts, EffectDispatcher, LEADERSHIPS_MAX, LeaderContext, NexusSender, PollerReservations,
     QueryRegistry, QueueHomes, ReadyTaskSource, TASK_REQUESTS_MAX, TaskProposer, count_running_tasks, lead_shards,
-    report_backlogs,
+    listen_to_workers, report_backlogs,
 };
 use everstep_matching::{self as matching, Matching};
 use everstep_raft::{Groups, Identity, RaftOptions};
@@ -363,6 +363,7 @@ impl Backend {
         let router = server.router.clone();
         tasks.spawn("proposals of matching", TaskProposer::new(router.clone(), tasks.clone()).run(requested));
         tasks.spawn("counts of running tasks", count_running_tasks(router.clone(), matching.clone()));
+        tasks.spawn("signs of workers", listen_to_workers(router.clone(), matching.clone(), server.alarms()));
         let processed = Batches::new(router.clone(), config.batches.clone());
         let batches = Arc::new(move |shard, changed| processed.clone().process(shard, changed).boxed());
         let archive = CurrentArchive::new(server.clone(), archive_storage, config.archive.delay, memory_bytes);
@@ -499,9 +500,10 @@ async fn serve_operators(
         let listener = bind("listen.metrics", address).await?;
         telemetry::exporter::serve(listener, stop.clone())?;
     }
+    let services = pages::services(parts, frontend.clone(), admin, stop);
     if let Some(address) = config.listen.web {
         let listener = bind("listen.web", address).await?;
-        web::serve(listener, pages::services(parts, frontend.clone(), admin, stop), config.web.clone(), stop.clone());
+        web::serve(listener, services, config.web.clone(), stop.clone());
     }
     Ok(())
 }

@@ -5,13 +5,18 @@ use std::sync::Arc;
 
 use everstep_api::call::Call;
 use everstep_api::workflow_service::inspect;
-use everstep_api::{ApiParts, BacklogHistory, ConcurrencyService, Frontend, OperatorService, WorkflowService};
+use everstep_api::{
+    ApiParts, BacklogHistory, ConcurrencyService, Explainer, Frontend, OperatorService, WorkflowService,
+};
+use everstep_auth::Grant;
 use everstep_cluster::{AdminService, ReadOnly};
 use everstep_reads::attention::Attention;
 use everstep_reads::pending::Pending;
 use everstep_reads::trend::Trend;
-use everstep_web::{Inspect, Services};
+use everstep_web::{Inspect, Services, explain};
+use futures::FutureExt;
 use proto::everstep::batch::v1::Job;
+use proto::everstep::trouble::v1::{DescribeTroubleRequest, DescribeTroubleResponse, ListTroublesResponse};
 use proto::temporal::api::schedule::v1::ScheduleSpec;
 use proto::temporal::api::workflowservice::v1 as service;
 use tokio_util::sync::CancellationToken;
@@ -23,19 +28,41 @@ pub(super) fn services(
     frontend: Arc<Frontend>,
     admin: Arc<AdminService>,
     stop: &CancellationToken,
-) -> Services {
+) -> Arc<Services> {
     let backlogs = Arc::new(BacklogHistory::default());
     tokio::spawn(stop.clone().run_until_cancelled_owned(backlogs.clone().record(parts.router.clone())));
-    Services {
+    let services = Arc::new(Services {
         workflows: Arc::new(WorkflowService::new(frontend.clone())),
         operators: Arc::new(OperatorService::new(frontend.clone())),
         admin,
         concurrency: Arc::new(ConcurrencyService { frontend: frontend.clone() }),
-        inspect: Arc::new(Inspector { frontend, backlogs }),
+        inspect: Arc::new(Inspector { frontend: frontend.clone(), backlogs }),
         authentication: parts.authentication.clone(),
         audit: parts.audit.clone(),
         caches: Default::default(),
         memory: everstep_web::Memory::new(parts.memory.bytes),
+    });
+    let explainer: Arc<dyn Explainer> = Arc::new(Pages(services.clone()));
+    frontend.explainer.get_or_init(|| Arc::downgrade(&explainer));
+    // The pages hold the frontend, so it must not hold them.
+    tokio::spawn(stop.clone().cancelled_owned().map(move |()| drop(explainer)));
+    services
+}
+
+struct Pages(Arc<Services>);
+
+#[tonic::async_trait]
+impl Explainer for Pages {
+    async fn describe(
+        &self,
+        grant: Option<Grant>,
+        request: DescribeTroubleRequest,
+    ) -> Result<DescribeTroubleResponse, Status> {
+        explain::run(&self.0, grant, request).await
+    }
+
+    async fn list(&self, grant: Option<Grant>, namespace: String) -> Result<ListTroublesResponse, Status> {
+        explain::attention(&self.0, grant, namespace).await
     }
 }
 

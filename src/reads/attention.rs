@@ -3,25 +3,23 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proto::temporal::api::failure::v1::Failure;
-use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use statemachine::concurrency::lane;
 use statemachine::concurrency::workflow::place_for;
 use statemachine::deployment::version;
 use statemachine::quarantine::SubjectKind;
 use statemachine::reject::Decided;
-use statemachine::tables::{self, List, RunKey};
+use statemachine::tables::{self, List, NexusKey, RunKey};
 use statemachine::text::truncate;
 use statemachine::time::SECOND;
-use statemachine::{Fault, Kv, Reject, TaskType, state};
+use statemachine::trouble::{self, RETRYING_ATTEMPT};
+use statemachine::{Fault, Kv, Reject, Rule, TaskType, state};
 
 use super::pending::{FailureMessage, failure_type, root_cause, task_failure};
 use super::query::Query;
 use super::records::Records;
 
-/// An activity is reported as stuck in retries once it reaches this attempt.
-const RETRYING_ATTEMPT: i32 = 3;
 /// A task that has waited this long may have no worker.
-const WAIT_MIN: i64 = 5 * SECOND;
+pub const WAIT_MIN: i64 = 5 * SECOND;
 /// A worker that has not polled for this long is gone or has no free slot. A poll lasts a minute.
 const POLL_AGE_MAX: i64 = 70 * SECOND;
 /// Maximum number of groups in one [`Usage`].
@@ -48,6 +46,9 @@ pub enum Reason {
         activity_type: String,
         pattern: String,
     },
+    WorkerLost {
+        activity_type: String,
+    },
     OperationRetries {
         endpoint: String,
         pattern: String,
@@ -65,6 +66,21 @@ pub enum Reason {
         /// `deployment:build`, or empty for unversioned workers.
         version: String,
     },
+}
+
+impl Reason {
+    /// Returns the name by which scripts know the reason. Most are values of the attribute EverstepTrouble.
+    pub fn name(&self) -> &'static str {
+        match self {
+            Self::Quarantined => "Quarantined",
+            Self::TaskFails { .. } => "TaskFails",
+            Self::ActivityRetries { .. } => "ActivityRetries",
+            Self::WorkerLost { .. } => "WorkerLost",
+            Self::OperationRetries { .. } => "OperationRetries",
+            Self::WaitsForParent { .. } => "WaitsForPlace",
+            Self::NoWorker { .. } => "WaitsForWorker",
+        }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -142,7 +158,7 @@ pub fn is_recent_poll(time: i64, now: i64) -> bool {
     now.saturating_sub(time) <= POLL_AGE_MAX
 }
 
-/// Adds a shard's stuck workflows to `found`. Examines running workflows newest first, until `in_time` returns false.
+/// Adds a shard's stuck workflows to `found`, until `in_time` returns false. Only runs in trouble are read.
 pub fn search(
     rows: &dyn Kv,
     namespace: &state::Namespace,
@@ -150,53 +166,75 @@ pub fn search(
     in_time: &dyn Fn() -> bool,
     found: &mut Attention,
 ) -> Decided<()> {
-    let subjects = tables::quarantines(rows, None, QUARANTINES_MAX)?.into_iter().filter(|row| !row.releasing);
-    let quarantined: BTreeSet<String> = subjects
-        .filter_map(|row| row.subject)
-        .filter(|subject| subject.kind() == SubjectKind::Workflow && subject.namespace_id == namespace.id)
-        .map(|subject| subject.id)
-        .collect();
-    let running = Query::for_list("ExecutionStatus = 'Running'", &namespace.search_attributes, List::Workflows);
-    let running = running.map_err(Reject::from)?;
-    let mut fault = None;
-    let mut records = Records::new(rows, List::Workflows.id(&namespace.id), &running)?;
-    let is_complete = records.visit_all(in_time, &mut |place, info| {
-        if info.execution.as_ref().is_some_and(|execution| quarantined.contains(&execution.workflow_id)) {
-            found.add(Reason::Quarantined, stuck(info, None, 0));
-            return true;
+    let mut seen = BTreeSet::new();
+    let subjects = tables::quarantines(rows, None, QUARANTINES_MAX)?
+        .into_iter()
+        .filter(|row| !row.releasing)
+        .filter_map(|row| row.subject);
+    for subject in
+        subjects.filter(|subject| subject.kind() == SubjectKind::Workflow && subject.namespace_id == namespace.id)
+    {
+        // The run's own row may be what cannot be read.
+        let Some(latest) = tables::current(rows, &namespace.id, &subject.id)?.filter(|latest| latest.close_time == 0)
+        else {
+            continue;
+        };
+        let key = RunKey::new(&namespace.id, &subject.id, &latest.run_id);
+        let run = key.and_then(|key| tables::run(rows, key).ok().flatten()).unwrap_or_default();
+        found.add(
+            Reason::Quarantined,
+            StuckRun { workflow_id: subject.id, run_id: latest.run_id, ..stuck(&run, None, 0) },
+        );
+        seen.extend(key);
+    }
+    // Behind an open circuit breaker, a Nexus operation makes no attempts, so nothing notes its trouble.
+    for ready in NexusKey::page(rows, None, GROUP_RUNS_MAX, RUNS_MAX)?.ready {
+        if now - ready.ready_time > POLL_AGE_MAX && seen.insert(ready.run) {
+            examine(rows, (namespace, ready.run), now, found)?;
         }
-        fault = examine(rows, RunKey::of_place(&place), info, now, found).err();
-        fault.is_none()
-    })?;
+    }
+    // Before the format switch, no run has the attribute.
+    let text = match tables::shard_row(rows)?.format.has(Rule::Troubles) {
+        true => format!("{} IN ('{}')", trouble::TROUBLE, trouble::KINDS.map(trouble::name).join("', '")),
+        false => "ExecutionStatus = 'Running'".into(),
+    };
+    let query = Query::for_list(&text, &BTreeMap::new(), List::Workflows).map_err(Reject::from)?;
+    let mut fault = None;
+    let is_complete =
+        Records::new(rows, List::Workflows.id(&namespace.id), &query)?.visit_all(in_time, &mut |place, _| {
+            let key = Some(RunKey::of_place(&place)).filter(|key| !seen.contains(key));
+            fault = key.and_then(|key| examine(rows, (namespace, key), now, found).err());
+            fault.is_none()
+        })?;
     found.is_partial |= !is_complete;
     fault.map_or(Ok(()), |fault| Err(fault.into()))
 }
 
 fn examine(
     rows: &dyn Kv,
-    key: RunKey,
-    info: WorkflowExecutionInfo,
+    (namespace, key): (&state::Namespace, RunKey),
     now: i64,
     found: &mut Attention,
 ) -> Result<(), Fault> {
-    let Some(run) = tables::run(rows, key)? else { return Ok(()) };
+    let is_running = |run: &state::Run| run.namespace_id == namespace.id && run.close_time == 0 && run.pause.is_none();
+    let Some(run) = tables::run(rows, key)?.filter(|run| is_running(run)) else { return Ok(()) };
     if let Some(parent) =
         run.parent.as_ref().filter(|parent| run.awaits_place && parent.namespace_id == run.namespace_id)
     {
         let place = place_for(&run);
         let reason =
             Reason::WaitsForParent { queue: place.task_queue, lane: lane::name(&place.workflow_type, &place.key) };
-        found.add(reason, stuck(info.clone(), Some(FailureMessage::Text(parent.workflow_id.clone())), 0));
+        found.add(reason, stuck(&run, Some(FailureMessage::Text(parent.workflow_id.clone())), 0));
     }
     if let Some((reason, message, attempt)) = problem(rows, key, &run, now)? {
-        found.add(reason, stuck(info, message, attempt));
+        found.add(reason, stuck(&run, message, attempt));
     }
     Ok(())
 }
 
-fn stuck(info: WorkflowExecutionInfo, message: Option<FailureMessage>, attempt: i32) -> StuckRun {
-    let (execution, workflow_type) = (info.execution.unwrap_or_default(), info.r#type.unwrap_or_default().name);
-    StuckRun { workflow_id: execution.workflow_id, run_id: execution.run_id, workflow_type, message, attempt }
+fn stuck(run: &state::Run, message: Option<FailureMessage>, attempt: i32) -> StuckRun {
+    let [workflow_id, run_id, workflow_type] = [&run.workflow_id, &run.run_id, &run.workflow_type].map(String::clone);
+    StuckRun { workflow_id, run_id, workflow_type, message, attempt }
 }
 
 /// Returns a run's most serious problem, with its failure message and attempt number.
@@ -213,6 +251,13 @@ fn problem(
     }
     let mut activities = if run.pending_activities > 0 { tables::activities(rows, key)? } else { Vec::new() };
     activities.retain(|activity| activity.pause.is_none());
+    let is_lost = |activity: &&state::Activity| {
+        trouble::of_activity(activity).is_some_and(|it| it.kind() == trouble::Kind::WorkerLost)
+    };
+    if let Some(activity) = activities.iter().find(is_lost) {
+        let reason = Reason::WorkerLost { activity_type: activity.activity_type.clone() };
+        return Ok(Some((reason, Some(FailureMessage::Text(activity.identity.clone())), activity.attempt)));
+    }
     if let Some(activity) = activities.iter().find(|activity| activity.attempt >= RETRYING_ATTEMPT) {
         let (pattern, message) = activity.last_failure.as_ref().map(summarise).unzip();
         let activity_type = activity.activity_type.clone();
@@ -295,7 +340,7 @@ mod tests {
 
     #[test]
     fn exceeding_the_group_limit_marks_the_result_as_partial() {
-        let (mut found, run) = (Attention::default(), stuck(WorkflowExecutionInfo::default(), None, 0));
+        let (mut found, run) = (Attention::default(), stuck(&Default::default(), None, 0));
         (0..=GROUP_RUNS_MAX).for_each(|_| found.add(Reason::Quarantined, run.clone()));
         assert_eq!((found.count(), found.failing.runs, found.is_partial), (GROUP_RUNS_MAX + 1, GROUP_RUNS_MAX, false));
         for queue in 0..=GROUPS_MAX {
@@ -319,7 +364,7 @@ mod tests {
 
         let (pattern, message) = summarise(&failure(&"x".repeat(ENCODED_BYTES_MAX / 3)));
         let (mut found, reason) = (Attention::default(), Reason::TaskFails { workflow_type: "W".into(), pattern });
-        (0..4).for_each(|_| found.add(reason.clone(), stuck(Default::default(), Some(message.clone()), 2)));
+        (0..4).for_each(|_| found.add(reason.clone(), stuck(&Default::default(), Some(message.clone()), 2)));
         let group = &found.groups[&reason];
         assert!(group.is_encoded);
         assert_eq!(group.runs.iter().map(|run| run.message.is_some()).collect::<Vec<_>>(), [true, true, false, false]);
@@ -327,7 +372,7 @@ mod tests {
 
     #[test]
     fn busy_queues_do_not_hide_failures() {
-        let (mut found, run) = (Attention::default(), stuck(WorkflowExecutionInfo::default(), None, 0));
+        let (mut found, run) = (Attention::default(), stuck(&Default::default(), None, 0));
         for number in 0..2 * RUNS_MAX {
             let queue = (number % GROUPS_MAX).to_string();
             found.add(Reason::NoWorker { version: String::new(), queue, task_type: TaskType::Activity }, run.clone());

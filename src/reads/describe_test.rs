@@ -22,6 +22,7 @@ fn run(workflow_id: &str, n: u8) -> state::Run {
         execution_time: 110 * SECOND,
         task_timeout: 10 * SECOND,
         next_event_id: 6,
+        lacks_serialization_context: true,
         ..Default::default()
     }
 }

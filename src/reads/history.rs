@@ -16,6 +16,8 @@ use super::describe::resolve;
 pub use super::requests::{HistoryRequest as Request, HistoryToken as Token};
 use super::successor::as_continued;
 
+/// Marker names of local activities: in the SDKs built on Temporal's Rust SDK Core, and in the Go and Java SDKs.
+pub const LOCAL_ACTIVITY: [&str; 2] = ["core_local_activity", "LocalActivity"];
 /// Maximum and default number of batches in a page (Temporal: frontend.historyMaxPageSize).
 pub const PAGE_BATCHES_MAX: usize = 256;
 /// A page ends with the batch that reaches this size. Clients accept responses of up to 4 MB.

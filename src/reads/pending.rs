@@ -34,11 +34,13 @@ pub fn pending(kv: &dyn Kv, namespace_id: &str, workflow_id: &str, run_id: &str)
     ids.sort_unstable();
     let first_events = ids.into_iter().take(FIRST_EVENTS_MAX).map(|id| tables::event(kv, key, id));
     let first_events = first_events.collect::<Result<_, _>>()?;
+    let lost_activities = activities.iter().filter(|it| it.is_worker_lost).map(|it| it.activity_id.clone()).collect();
     let activity_versions = activities.into_iter().filter_map(|it| Some((it.activity_id, it.queued_for?))).collect();
     let awaited_place = run.awaits_place.then(|| place_for(&run));
     Ok(Pending {
         timers,
         awaited_place,
+        lost_activities,
         version,
         activity_versions,
         first_events,
@@ -48,8 +50,7 @@ pub fn pending(kv: &dyn Kv, namespace_id: &str, workflow_id: &str, run_id: &str)
 
 /// Returns why the workflow task of a run keeps failing, if it does.
 pub(super) fn task_failure(kv: &dyn Kv, key: RunKey, run: &state::Run) -> Result<Option<Failure>, Fault> {
-    // New events reset a failing task's attempt to 1, so `problem_tasks` is checked as well.
-    if !run.task.as_ref().is_some_and(|task| task.attempt > 1 || run.problem_tasks > 1) {
+    if !statemachine::trouble::task_fails(run) {
         return Ok(None);
     }
     let saying = |message: String| Failure { message, ..Failure::default() };

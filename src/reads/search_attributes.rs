@@ -24,7 +24,11 @@ pub fn system_kind(name: &str) -> Option<Kind> {
 
 /// Returns the type of a predefined attribute.
 pub fn predefined_kind(name: &str) -> Option<Kind> {
-    let mut all = PREDEFINED.iter().map(|(name, kind, _)| (*name, *kind)).chain(OF_PRIORITY);
+    let mut all = PREDEFINED
+        .iter()
+        .map(|(name, kind, _)| (*name, *kind))
+        .chain(OF_PRIORITY)
+        .chain(statemachine::trouble::ATTRIBUTES);
     all.find(|(known, _)| *known == name).map(|(_, kind)| kind)
 }
 

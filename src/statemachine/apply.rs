@@ -14,7 +14,7 @@ use crate::workflow::history_limits::within_limits;
 use crate::{
     Context, Effect, Fault, Format, Reject, Rule, Txn, access, activity, archive, batch, callback, concurrency,
     deadline, deployment, migration, namespace, nexus, outbox, quarantine, resync, schedule, settings, split,
-    standalone, standby, system, tables, time_zones, update, visibility, workflow,
+    standalone, standby, system, tables, time_zones, trouble, update, visibility, workflow,
 };
 
 /// Result of applying one proposal.
@@ -210,6 +210,7 @@ fn rule_of(kind: &Kind) -> Option<Rule> {
         Kind::Concurrency(_) => Some(Rule::KeyConcurrency),
         Kind::Archive(_) => Some(Rule::Archival),
         Kind::Policy(_) => Some(Rule::ClusterPolicy),
+        Kind::JudgeWorker(_) | Kind::NoteWait(_) | Kind::Hooks(_) => Some(Rule::Troubles),
         _ => None,
     }
 }
@@ -289,6 +290,9 @@ fn decide(ctx: &mut Context<'_, '_>, kind: &Kind) -> Decided<answer::Kind> {
         Kind::PutSettings(op) => once(ctx, |ctx| settings::put(ctx, op)),
         Kind::CopyLimits(op) => settings::copy(ctx, op),
         Kind::Concurrency(op) => concurrency::decide(ctx, op),
+        Kind::JudgeWorker(op) => within_limits(ctx, |ctx| trouble::workers::judge(ctx, op)),
+        Kind::NoteWait(op) => trouble::waits::note(ctx, op),
+        Kind::Hooks(op) => trouble::hooks::decide(ctx, op),
         Kind::Archive(op) => archive::decide(ctx, op),
         Kind::JoinNode(op) => system::members::join(ctx, op),
         Kind::RemoveNode(op) => system::members::remove(ctx, op),

@@ -188,6 +188,7 @@ pub fn check_weight(op: &crate::op::Op, encoded: &[u8], entry_steps: u64) -> Res
                 | Kind::PutSettings(_)
                 | Kind::CopyLimits(_)
                 | Kind::Archive(_)
+                | Kind::Hooks(_)
         )
     );
     let most = entry_steps / if has_lists { 6 } else { 30 };

@@ -3,7 +3,7 @@
 
 use proto::everstep::quarantine::v1::{Quarantine, Refusal};
 use proto::temporal::api::common::v1::Priority;
-use proto::temporal::api::enums::v1::{TimeoutType, WorkflowExecutionStatus};
+use proto::temporal::api::enums::v1::{TimeoutType, WorkflowExecutionStatus, WorkflowTaskFailedCause};
 
 use crate::activity::owner::Owner;
 use crate::op::{ReservationAnswer, TaskRef};
@@ -45,6 +45,9 @@ pub enum ScheduleEvent {
 pub enum Ending {
     Run(WorkflowExecutionStatus),
     TaskTimedOut(TimeoutType),
+    TaskFailed(WorkflowTaskFailedCause),
+    /// The worker of a workflow task or an activity is presumed dead.
+    WorkerLost,
     ActivityCompleted,
     ActivityFailed,
     ActivityCanceled,

@@ -318,6 +318,10 @@ rules! {
     // Batch operations
     /// A batch can reset each run to before the step that made it fail.
     BatchResetsFailedStep since V5;
+
+    // Trouble
+    /// Tasks name their workers, and lose those that are dead. Runs have attributes for their troubles, and hooks report them.
+    Troubles since V5;
 }
 
 /// A format version. A release freezes its newest format, so the first new rule after a release needs a new format.

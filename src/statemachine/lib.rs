@@ -69,6 +69,7 @@ pub mod text;
 pub mod time;
 pub mod time_zones;
 pub mod timer;
+pub mod trouble;
 pub mod txn;
 pub mod update;
 pub mod visibility;

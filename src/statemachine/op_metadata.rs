@@ -92,7 +92,7 @@ pub fn purpose(op: &op::Op) -> Purpose {
         K::Migration(op) => crate::migration::purpose(op),
         K::Deployment(_) | K::Standby(_) => Purpose::Running,
         K::StartWorkflow(_) | K::SignalWorkflow(_) | K::SignalWithStart(_) | K::AdmitUpdate(_)
-        | K::UpdateWithStart(_) | K::ResetWorkflow(_) => Purpose::New,
+        | K::UpdateWithStart(_) | K::ResetWorkflow(_) | K::NoteWait(_) => Purpose::New,
         K::ChangeSearchAttributes(_) | K::RequestCancelWorkflow(_) | K::ResetSticky(_) | K::StartTask(_)
         | K::CompleteWorkflowTask(_) | K::FailWorkflowTask(_) | K::HeartbeatActivity(_) | K::CompleteActivity(_)
         | K::FailActivity(_) | K::CancelActivity(_) | K::PauseActivity(_) | K::UnpauseActivity(_)
@@ -101,7 +101,7 @@ pub fn purpose(op: &op::Op) -> Purpose {
         | K::ReportChildClose(_) | K::SignalExternal(_) | K::CancelExternal(_) | K::ReportExternal(_)
         | K::EndChild(_) | K::PauseWorkflow(_) | K::UnpauseWorkflow(_) | K::UpdateWorkflowOptions(_)
         | K::AskChild(_) | K::UpdateQueueConfig(_) | K::MakePostings(_) | K::RecoverCluster(_)
-        | K::RestoreCluster(_) | K::SettleCallback(_) | K::Batch(_) => Purpose::Running,
+        | K::RestoreCluster(_) | K::SettleCallback(_) | K::Batch(_) | K::JudgeWorker(_) => Purpose::Running,
         K::InitCluster(_) | K::PutNode(_) | K::RegisterNamespace(_) | K::UpdateNamespace(_)
         | K::DeprecateNamespace(_) | K::DeleteNamespace(_) | K::TerminateWorkflow(_) | K::DeleteWorkflow(_)
         | K::Tick(_) | K::ChangeRetention(_) | K::AckOutbox(_) | K::EndSweep(_) | K::DropNamespace(_)
@@ -109,7 +109,7 @@ pub fn purpose(op: &op::Op) -> Purpose {
         | K::SettleShard(_) | K::PreferLeader(_) | K::SwitchFormat(_) | K::Key(_) | K::SetNamespaceLimits(_)
         | K::Release(_) | K::Resync(_) | K::TimeZones(_) | K::SealShard(_) | K::AssignSlots(_)
         | K::SetSurvival(_) | K::SetReplicas(_) | K::ChangeShards(_) | K::RetireShard(_) | K::Policy(_)
-        | K::PutSettings(_) | K::CopyLimits(_) | K::Concurrency(_) | K::Archive(_) => Purpose::Upkeep,
+        | K::PutSettings(_) | K::CopyLimits(_) | K::Concurrency(_) | K::Archive(_) | K::Hooks(_) => Purpose::Upkeep,
     }
 }
 

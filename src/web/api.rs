@@ -67,6 +67,16 @@ impl Api {
         })
     }
 
+    /// Returns the API for a gRPC client that has this grant.
+    pub(super) fn of_grant(services: &Arc<Services>, grant: Option<Grant>) -> Self {
+        Self {
+            services: services.clone(),
+            caller: grant.map(|grant| grant.caller().clone()),
+            client: None,
+            turn: Arc::default(),
+        }
+    }
+
     /// Authenticates an API key, token or session, and returns the API for its user.
     pub(super) async fn log_in(
         services: &Arc<Services>,

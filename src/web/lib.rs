@@ -33,6 +33,7 @@ mod assets;
 mod cache;
 pub mod decode;
 mod events;
+pub mod explain;
 pub mod format;
 mod frame;
 pub mod headers;
@@ -61,9 +62,9 @@ const PAGE_TIMEOUT: Duration = Duration::from_secs(15);
 type User = Extension<Api>;
 
 /// Serves the web UI in the background until `stop` is cancelled.
-pub fn serve(listener: Listener, services: Services, settings: Web, stop: CancellationToken) {
+pub fn serve(listener: Listener, services: Arc<Services>, settings: Web, stop: CancellationToken) {
     let (is_encrypted, passes_token) = (listener.is_encrypted(), settings.codec_pass_access_token);
-    let login = Login { services: Arc::new(services), is_encrypted, passes_token };
+    let login = Login { services, is_encrypted, passes_token };
     run(listener, router(login, Arc::new(settings)), stop);
 }
 

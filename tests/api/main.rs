@@ -28,3 +28,4 @@ mod settings;
 mod sorted_lists;
 mod standalone;
 mod support;
+mod trouble;

@@ -13,6 +13,17 @@ LANGUAGES = ("Python", "TypeScript", "Go", "Java")
 # These would build the binary that is being tested, and run this test.
 NOT_RUN = ("scripts/install", "scripts/test")
 DOWNLOAD_PATIENCE = 600
+CHAT = """
+from http.server import BaseHTTPRequestHandler, HTTPServer
+
+class Chat(BaseHTTPRequestHandler):
+    def do_POST(self):
+        print(self.rfile.read(int(self.headers["Content-Length"])).decode(), flush=True)
+        self.send_response(200)
+        self.end_headers()
+
+HTTPServer(("127.0.0.1", 8000), Chat).serve_forever()
+"""
 
 
 @dataclasses.dataclass
@@ -214,10 +225,26 @@ def follow_limits(desk, page):
     server.press_ctrl_c()
 
 
+def follow_trouble(desk, page):
+    heading = "Post failures to a chat"
+    (desk.folder / "notify.py").write_text(page.find(heading, "python")[0].text)
+    (desk.folder / "chat.py").write_text(CHAT)
+    server, chat = desk.start_server("everstep dev"), desk.start(f"exec {sys.executable} chat.py")
+    desk.run(*page.take(heading))
+    desk.start(f"CHAT_URL=http://127.0.0.1:8000 exec {sys.executable} notify.py")
+    desk.run("temporal workflow start --type Order --task-queue nobody --workflow-id order-7 --run-timeout 1s")
+    chat.await_output('{"text": "Order order-7: TimedOut"}')
+    for section in ("Find and explain", "Resume failed workflows", "Test and watch a hook"):
+        for command in page.take(section):
+            desk.run(command)
+    chat.await_output('{"text": "Test test: Failed"}')
+    server.press_ctrl_c()
+
+
 def main():
     binary = pathlib.Path(sys.argv[1]).resolve()
     readme = Page("README.md")
-    guide, http_api, deployments, limits = (Page(f"docs/{name}") for name in TUTORIALS)
+    guide, http_api, deployments, limits, trouble = (Page(f"docs/{name}") for name in TUTORIALS)
     overviews = [Page(f"docs/{name}") for name in OVERVIEWS]
     compare_code(readme, guide)
     with Desk(binary) as desk, Desk(binary) as other_desk:
@@ -229,7 +256,8 @@ def main():
         follow_http_api(desk, http_api)
         follow_deployments(other_desk, deployments)
         follow_limits(desk, limits)
-    pages = [readme, guide, *overviews, http_api, deployments, limits]
+        follow_trouble(desk, trouble)
+    pages = [readme, guide, *overviews, http_api, deployments, limits, trouble]
     not_run = [(page.path, command) for page in pages for command in page.commands() if command not in page.taken]
     for path, command in not_run:
         print(f"FAIL: nothing runs `{command}` of {path}")

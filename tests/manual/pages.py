@@ -18,7 +18,7 @@ FOR_OPERATORS = (
     "tls.md",
 )
 # newcomer.py runs these.
-TUTORIALS = ("getting-started.md", "http-api.md", "worker-deployments.md", "concurrency-limits.md")
+TUTORIALS = ("getting-started.md", "http-api.md", "worker-deployments.md", "concurrency-limits.md", "trouble.md")
 OVERVIEWS = ("concepts.md", "sizing.md", "production-checklist.md", "faq.md")
 
 # No test in this folder runs these, for the given reason.

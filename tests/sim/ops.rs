@@ -116,6 +116,9 @@ ops! {
     CancelActivity by CancelActivity;
     // Leaders
     Tick by Tick;
+    JudgeWorker since Troubles by JudgeWorker;
+    NoteWait since Troubles by NoteWait;
+    Hooks since Troubles by UseHooks;
     UnqueueTask by Unqueue;
     ReturnTask by ReturnTask;
     ChangeRetention by Sweep;

@@ -30,6 +30,8 @@ pub struct Workers {
     pub workflow_tasks: VecDeque<Held>,
     pub activity_tasks: VecDeque<Held>,
     pub spent: VecDeque<Held>,
+    /// The attempts whose workers were presumed dead. Their results still count.
+    pub given_up: Vec<TaskRef>,
     newest: BTreeMap<Subject, Held>,
     serial: u64,
 }
@@ -63,9 +65,15 @@ impl Workers {
         }
     }
 
-    /// Returns true if a later attempt was handed out meanwhile.
+    /// Returns true if a later attempt was handed out meanwhile, for another reason than a worker's silence.
     pub fn is_superseded(&self, held: &Held) -> bool {
-        self.newest.get(&subject(&held.task)).is_some_and(|newest| newest.serial > held.serial)
+        !self.is_given_up(&held.task)
+            && self.newest.get(&subject(&held.task)).is_some_and(|newest| newest.serial > held.serial)
+    }
+
+    pub fn is_given_up(&self, task: &TaskRef) -> bool {
+        let attempt = |task: &TaskRef| (subject(task), task.attempt, task.started_time);
+        self.given_up.iter().any(|lost| attempt(lost) == attempt(task))
     }
 
     /// Forgets the tasks of deleted runs.

@@ -79,7 +79,6 @@ pub async fn trend(
     Ok(trend)
 }
 
-/// Returns a batch operation's job, and the request that started it.
 pub async fn configured_queues(
     frontend: &Frontend,
     call: Call<service::DescribeTaskQueueRequest>,
@@ -89,6 +88,7 @@ pub async fn configured_queues(
     Ok(tables::queue_configs(&rows, Some(&namespace.id), QUEUES_LISTED)?.into_iter().map(|row| row.name).collect())
 }
 
+/// Returns a batch operation's job, and the request that started it.
 pub async fn batch_job(
     frontend: &Frontend,
     call: Call<service::DescribeBatchOperationRequest>,

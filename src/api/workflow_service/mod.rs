@@ -33,6 +33,7 @@ mod system;
 mod system_endpoint;
 mod task_queue;
 pub mod task_queue_config;
+pub(crate) mod trouble;
 pub mod update;
 mod visibility;
 mod worker;

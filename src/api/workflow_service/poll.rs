@@ -30,11 +30,12 @@ use statemachine::op::op::Kind;
 use statemachine::op::{Op, Poller, StartTask, TaskRef, answer};
 use statemachine::reject::code;
 use statemachine::time::nanos_of_timestamp;
+use statemachine::trouble::workers;
 use statemachine::{QueueKey, Reject, TaskType, slot_of};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::{assemble, deployment};
+use super::{assemble, deployment, worker};
 use crate::call::Call;
 use crate::errors::ApiError;
 use crate::frontend::{Done, Frontend, Namespace, accepted, is_bad_binary, name_of};
@@ -83,11 +84,16 @@ pub async fn workflow_task_queue(
         control_queue: String::new(),
         worker_instance_key: call.message.worker_instance_key.clone(),
         is_expected: false,
+        worker: worker::heard(frontend, &namespace.id, &call.message.worker_instance_key, &call.message.identity),
     };
     check_normal_name(call.message.task_queue.as_ref(), &poller)?;
     let queue = key(&namespace, TaskType::Workflow, call.message.task_queue.as_ref());
     let sticky = call.message.task_queue.take().filter(|queue| queue.kind == TaskQueueKind::Sticky as i32);
     let (sticky, normal_queue) = (sticky.is_some(), sticky.map(|queue| queue.normal_name).unwrap_or_default());
+    if let Some(polling) = poller.worker {
+        let queue_id = || workers::id(&namespace.id, if sticky { &normal_queue } else { &queue.name });
+        frontend.matching.liveness().note_workflow_poll(polling.id, queue_id);
+    }
     let request = PollRequest { queue, sticky, normal_queue, poller, max_tasks_per_second: None, deadline: times.poll };
     wait(frontend, &namespace, request, &times, call.extensions.get()).await
 }
@@ -108,9 +114,10 @@ pub async fn activity_task_queue(
         version: call.message.worker_version_capabilities.clone(),
         deployment: call.message.deployment_options.clone(),
         binary_checksum: String::new(),
-        control_queue: super::worker::control_queue(frontend, &call.message.worker_control_task_queue),
+        control_queue: worker::control_queue(frontend, &call.message.worker_control_task_queue),
         worker_instance_key: call.message.worker_instance_key.clone(),
         is_expected: false,
+        worker: worker::heard(frontend, &namespace.id, &call.message.worker_instance_key, ""),
     };
     check_normal_name(call.message.task_queue.as_ref(), &poller)?;
     let queue = key(&namespace, TaskType::Activity, call.message.task_queue.as_ref());
@@ -233,6 +240,7 @@ pub(super) async fn wait<T: Answer>(
     grant: Option<&Grant>,
 ) -> Result<T, ApiError> {
     let begun = Instant::now();
+    let mut end = worker::PollEnd::of(frontend, &request.poller);
     let _waiting = frontend.quotas.enter(namespace, T::LONG_POLL)?;
     if namespace.migration.is_some() && !Box::pin(gate::opens(frontend, namespace, times.poll)).await {
         return Ok(empty(frontend, begun).await);
@@ -288,6 +296,7 @@ pub(super) async fn wait<T: Answer>(
                 measured.started(nanos_of_timestamp(&started).saturating_sub(nanos_of_timestamp(&scheduled)));
             }
             measured.polled(Poll::Task, begun.elapsed());
+            end.has_task = true;
             return Ok(answer);
         }
     }

@@ -76,6 +76,7 @@ pub async fn completed(
     let bad_binary = is_bad_binary(&namespace, &call.message.binary_checksum);
     let op = CompleteWorkflowTask {
         bad_binary,
+        worker: worker::heard(frontend, &namespace.id, &call.message.worker_instance_key, &call.message.identity),
         namespace: Some(namespace_metadata(&namespace)),
         task: Some(task.clone()),
         request: Some(call.message),

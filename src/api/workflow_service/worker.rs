@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use everstep_base::token::{ListPage, TokenKind, bad_page_token};
 use everstep_reads::query::WorkerQuery;
+use proto::temporal::api::enums::v1::WorkerStatus;
 use proto::temporal::api::taskqueue::v1::TaskQueue;
 use proto::temporal::api::worker::v1::{WorkerHeartbeat, WorkerInfo, WorkerListInfo};
 use proto::temporal::api::workflowservice::v1::{
@@ -10,6 +11,10 @@ use proto::temporal::api::workflowservice::v1::{
     ListWorkersResponse, RecordWorkerHeartbeatRequest, RecordWorkerHeartbeatResponse, ShutdownWorkerRequest,
     ShutdownWorkerResponse,
 };
+use statemachine::op::Poller;
+use statemachine::state::Worker;
+use statemachine::time::nanos_or_zero;
+use statemachine::trouble::workers;
 use statemachine::{Reject, Rule};
 
 use crate::call::Call;
@@ -28,11 +33,42 @@ pub async fn shutdown(
 ) -> Result<ShutdownWorkerResponse, ApiError> {
     let namespace = frontend.namespace(&call, &call.message.namespace).await?;
     let ShutdownWorkerRequest { sticky_task_queue, worker_instance_key, worker_heartbeat, .. } = call.message;
+    frontend.matching.liveness().note_stop(workers::id(&namespace.id, &worker_instance_key));
     frontend.matching.record_workers(&namespace.id, worker_heartbeat.into_iter().collect());
     let ended =
         if frontend.settings(&namespace).features.end_polls_on_shutdown { worker_instance_key.as_str() } else { "" };
     frontend.matching.shutdown_worker(&namespace.id, &sticky_task_queue, ended).await;
     Ok(ShutdownWorkerResponse {})
+}
+
+/// Notes a call of a worker, and returns what the rows of its tasks say of it. An older SDK sends no instance key. Its `identity`,
+/// if given, then stands in, but it is never presumed dead.
+pub(super) fn heard(frontend: &Frontend, namespace_id: &str, instance_key: &str, identity: &str) -> Option<Worker> {
+    let name = [instance_key, identity].into_iter().find(|name| !name.is_empty() && frontend.has(Rule::Troubles))?;
+    frontend.matching.liveness().note_call(workers::id(namespace_id, name))
+}
+
+/// Notes how a poll has ended, also if its connection is cut.
+pub(super) struct PollEnd<'f> {
+    frontend: &'f Frontend,
+    worker: Option<Worker>,
+    pub has_task: bool,
+}
+
+impl<'f> PollEnd<'f> {
+    pub fn of(frontend: &'f Frontend, poller: &Poller) -> Self {
+        Self { frontend, worker: poller.worker.filter(|_| !poller.worker_instance_key.is_empty()), has_task: false }
+    }
+}
+
+impl Drop for PollEnd<'_> {
+    fn drop(&mut self) {
+        match self.worker {
+            Some(worker) if self.has_task => drop(self.frontend.matching.liveness().note_call(worker.id)),
+            Some(worker) => self.frontend.matching.liveness().note_empty_poll(worker.id),
+            None => {}
+        }
+    }
 }
 
 pub async fn record_heartbeat(
@@ -49,6 +85,13 @@ pub(super) fn record(
     namespace_id: &str,
     heartbeats: Vec<WorkerHeartbeat>,
 ) -> Result<(), ApiError> {
+    for heartbeat in &heartbeats {
+        let (liveness, id) = (frontend.matching.liveness(), workers::id(namespace_id, &heartbeat.worker_instance_key));
+        match heartbeat.status() {
+            WorkerStatus::ShuttingDown | WorkerStatus::Shutdown => liveness.note_stop(id),
+            _ => liveness.note_report(id, nanos_or_zero(heartbeat.elapsed_since_last_heartbeat.as_ref())),
+        }
+    }
     if frontend.live.by_id(namespace_id).features.worker_heartbeats && !heartbeats.is_empty() {
         for heartbeat in &heartbeats {
             validate::length("WorkerInstanceKey", &heartbeat.worker_instance_key)?;

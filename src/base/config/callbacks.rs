@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 setting::section! {
     /// Completion callbacks: allowed destinations and concurrency.
     pub struct Callbacks: "callbacks." {
-        /// Allowed destinations of completion callbacks and external Nexus endpoints: `[[callbacks.allowed_addresses]]` with
+        /// Allowed destinations of completion callbacks, hooks and external Nexus endpoints: `[[callbacks.allowed_addresses]]` with
         /// `pattern` (`host:port`, `*` matches any text) and `allow_insecure` (default false: https only). Empty: none.
         allowed_addresses: Vec<AllowedAddress> = Vec::new();
         /// Timeout of one callback request.

@@ -58,6 +58,10 @@ setting::section! {
         end_polls_on_shutdown: bool = true;
         /// Ask workers to send heartbeats with their status, which the worker list shows.
         worker_heartbeats: bool = true;
+        /// Give the tasks of a [dead worker](trouble.md#dead-workers) to another one, without waiting for their timeouts.
+        dead_worker_retries: bool = true;
+        /// The task queues for which `dead_worker_retries` is off, separated by commas.
+        dead_worker_retries_except: String = String::new();
         /// Tell workers to cancel a running activity at once, also one that sends no heartbeats, when its cancellation is
         /// requested or its workflow closes. Needs `worker_heartbeats`.
         worker_commands: bool = false;

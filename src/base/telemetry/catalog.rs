@@ -118,6 +118,9 @@ pub const ALL: &[Metric] = &[
     // Closed runs and timed-out activities, counted by the leader of their shard, tags: operation, namespace.
     counter("workflow_success", "Runs completed."),
     counter("workflow_failed", "Runs failed."),
+    counter("failed_workflow_tasks", "Workflow tasks that have failed, by their cause."),
+    counter("everstep_tasks_of_dead_workers_total", "Workflow tasks and activities whose workers were presumed dead."),
+    counter("everstep_hook_notices_total", "Notices of hooks that were delivered, have failed or have expired."),
     counter("workflow_cancel", "Runs cancelled."),
     counter("workflow_terminate", "Runs terminated, by request or by the server."),
     counter("workflow_timeout", "Runs timed out."),

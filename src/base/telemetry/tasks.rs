@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use metrics::Label;
 use parking_lot::{Mutex, RwLock};
-use proto::temporal::api::enums::v1::{TimeoutType, WorkflowExecutionStatus as Status};
+use proto::temporal::api::enums::v1::{TimeoutType, WorkflowExecutionStatus as Status, WorkflowTaskFailedCause};
 use statemachine::retry_policy::timeout_name;
 use statemachine::time::SECOND;
 use statemachine::{Ending, Labels, ScheduleEvent, TaskType};
@@ -32,7 +32,9 @@ static QUEUES: LazyLock<Named> = LazyLock::new(Named::default);
 static TYPES: LazyLock<Named> = LazyLock::new(Named::default);
 
 /// The outcomes of which `rate()` must not miss the first one.
-const FAILURES: [Ending; 4] = [
+const FAILURES: [Ending; 6] = [
+    Ending::TaskFailed(WorkflowTaskFailedCause::NonDeterministicError),
+    Ending::TaskFailed(WorkflowTaskFailedCause::WorkflowWorkerUnhandledFailure),
     Ending::Run(Status::Failed),
     Ending::Run(Status::TimedOut),
     Ending::Run(Status::Terminated),
@@ -158,7 +160,10 @@ fn begin_endings(names: &Labels) {
         Ending::ActivityFailed,
         Ending::ActivityCanceled,
     ]);
-    let of_workflow = runs.chain(tasks).filter(|_| ["", OMITTED].contains(&names.activity_type.as_str()));
+    let failed =
+        [WorkflowTaskFailedCause::NonDeterministicError, WorkflowTaskFailedCause::WorkflowWorkerUnhandledFailure]
+            .map(Ending::TaskFailed);
+    let of_workflow = runs.chain(tasks).chain(failed).filter(|_| ["", OMITTED].contains(&names.activity_type.as_str()));
     of_workflow
         .chain(activities.filter(|_| !names.activity_type.is_empty()))
         .for_each(|ending| count(names.clone(), ending, 0));
@@ -200,6 +205,7 @@ pub(super) fn scrape(render: impl FnOnce() -> String) -> String {
 
 fn count(names: Labels, ending: Ending, more: u64) {
     const RUN: &str = "CompletionStats";
+    const TASK: &str = "RespondWorkflowTaskFailed";
     let (name, operation) = match ending {
         Ending::Run(Status::Completed) => ("workflow_success", RUN),
         Ending::Run(Status::Failed) => ("workflow_failed", RUN),
@@ -211,6 +217,8 @@ fn count(names: Labels, ending: Ending, more: u64) {
         Ending::TaskTimedOut(kind) => {
             return count_timeout(kind, "TimerActiveTaskWorkflowTaskTimeout", names.namespace, more);
         }
+        Ending::TaskFailed(_) => ("failed_workflow_tasks", TASK),
+        Ending::WorkerLost => ("everstep_tasks_of_dead_workers_total", "JudgeWorker"),
         Ending::ActivityCompleted => ("activity_success", "RespondActivityTaskCompleted"),
         Ending::ActivityFailed => ("activity_task_fail", "RespondActivityTaskFailed"),
         Ending::ActivityCanceled => ("activity_cancel", "RespondActivityTaskCanceled"),
@@ -218,7 +226,13 @@ fn count(names: Labels, ending: Ending, more: u64) {
     };
     let mut labels = labels("history", operation, names.namespace.clone());
     labels.extend([user_label("taskqueue", names.task_queue), user_label("workflowType", names.workflow_type)]);
-    labels.extend((operation != RUN).then(|| user_label("activityType", names.activity_type)));
+    labels.extend((![RUN, TASK].contains(&operation)).then(|| user_label("activityType", names.activity_type)));
+    if let Ending::TaskFailed(cause) = ending {
+        labels.push(Label::new(
+            "failure",
+            statemachine::text::pascal_case(cause.as_str_name(), "WORKFLOW_TASK_FAILED_CAUSE_"),
+        ));
+    }
     if let Ending::ActivityTimedOut(kind) = ending {
         count_timeout(kind, operation, names.namespace, more);
         labels.push(Label::from_static_parts("timeout_type", timeout_name(kind)));
@@ -235,6 +249,13 @@ fn count_timeout(kind: TimeoutType, operation: &'static str, namespace: String, 
         TimeoutType::Unspecified => return,
     };
     metrics::counter!(name, labels("history", operation, namespace)).increment(more);
+}
+
+/// Counts a hook's notices that were `delivered`, have `failed` or have `expired`.
+pub fn notices(namespace: &str, outcome: &'static str, count: usize) {
+    let mut labels = labels("history", "Hook", namespace.into());
+    labels.push(Label::from_static_parts("outcome", outcome));
+    metrics::counter!("everstep_hook_notices_total", labels).increment(count as u64);
 }
 
 /// Counts an event of a schedule.

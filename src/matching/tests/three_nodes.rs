@@ -110,6 +110,7 @@ async fn answer(service: PeerService, call: Call) -> Result<Reply, tonic::Status
         Call::CompleteQuery(request) => {
             Reply::CompleteQuery(service.complete_query(Request::new(*request)).await?.into_inner())
         }
+        Call::GetSigns(request) => Reply::GetSigns(service.get_signs(Request::new(request)).await?.into_inner()),
         Call::TakePage(request) => Reply::TakePage(service.take_page(Request::new(request)).await?.into_inner()),
         Call::FindWorkers(request) => {
             Reply::FindWorkers(service.find_workers(Request::new(request)).await?.into_inner())

@@ -3,7 +3,8 @@
 use proto::everstep::batch::v1::{Start, Target};
 use proto::temporal::api::batch::v1::BatchOperationReset;
 use proto::temporal::api::common::v1::{WorkflowExecution, reset_options};
-use proto::temporal::api::enums::v1::{EventType, ResetType};
+use proto::temporal::api::enums::v1::{EventType, ResetType, WorkflowExecutionStatus as Status};
+use proto::temporal::api::failure::v1::Failure;
 use proto::temporal::api::failure::v1::failure::FailureInfo;
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::workflowservice::v1::ResetWorkflowExecutionRequest;
@@ -13,6 +14,8 @@ use statemachine::reject::Decided;
 use statemachine::time::nanos_of_timestamp;
 use statemachine::workflow::run::{self, Run};
 use statemachine::{Kv, Reject, tables};
+
+use crate::history::LOCAL_ACTIVITY;
 
 /// Number of history batches read at a time.
 const BATCHES_PAGE: usize = 100;
@@ -57,29 +60,78 @@ pub(super) fn op(
     Ok(Kind::ResetWorkflow(ResetWorkflow { latest_run_id, namespace: start.namespace.clone(), request: Some(request) }))
 }
 
-/// Returns the end of the workflow task that began the step whose failure has ended the run.
+/// Returns the end of the last workflow task before a failed run's steps began to fail. A new run repeats the steps that are open
+/// there. Refuses a run in which it would also repeat one that has completed.
 fn before_failed_step(rows: &dyn Kv, base: &Run) -> Decided<Option<i64>> {
-    let event = |id| tables::event(rows, base.key, id).map(|event| event.attributes);
-    let Some(Attributes::WorkflowExecutionFailedEventAttributes(failed)) = event(base.row.next_event_id - 1)? else {
+    if base.status() != Status::Failed {
         return Ok(None);
-    };
-    let mut causes = std::iter::successors(failed.failure.as_ref(), |failure| failure.cause.as_deref());
+    }
+    // Going back from the end, `cause` is the step that the run's failure names, until its end has been passed.
+    let (mut last, mut cause, mut point) = (base.row.next_event_id - 1, None, None);
+    'events: while let Some(batch) = tables::batch_at_or_before(rows, base.key, last)? {
+        for event in batch.events()?.into_iter().rev() {
+            let failed_step = match event.attributes {
+                Some(Attributes::WorkflowExecutionFailedEventAttributes(it)) => {
+                    cause = it.failure.as_ref().and_then(step_behind);
+                    continue;
+                }
+                Some(Attributes::WorkflowTaskCompletedEventAttributes(_)) => {
+                    point = point.or(Some(event.event_id));
+                    continue;
+                }
+                Some(Attributes::ActivityTaskFailedEventAttributes(it)) => it.scheduled_event_id,
+                Some(Attributes::ActivityTaskTimedOutEventAttributes(it)) => it.scheduled_event_id,
+                Some(Attributes::NexusOperationFailedEventAttributes(it)) => it.scheduled_event_id,
+                Some(Attributes::NexusOperationTimedOutEventAttributes(it)) => it.scheduled_event_id,
+                Some(Attributes::ChildWorkflowExecutionFailedEventAttributes(it)) => it.initiated_event_id,
+                Some(Attributes::ChildWorkflowExecutionTimedOutEventAttributes(it)) => it.initiated_event_id,
+                Some(Attributes::ChildWorkflowExecutionTerminatedEventAttributes(it)) => it.initiated_event_id,
+                // The steps before an earlier reset were kept on purpose.
+                Some(Attributes::WorkflowTaskFailedEventAttributes(_))
+                    if event.event_id == base.row.kept_event_id + 1 =>
+                {
+                    point = point.or(Some(event.event_id));
+                    continue;
+                }
+                Some(attributes) if has_completed(&attributes) => break 'events,
+                _ => continue,
+            };
+            (cause, point) = (cause.filter(|step| *step != failed_step), None);
+        }
+        last = batch.first_event_id - 1;
+    }
+    match point.filter(|_| cause.is_none()) {
+        None => Err(Reject::failed_precondition(
+            "a step has completed beside or after the one that failed, and would run again",
+        )
+        .into()),
+        point => Ok(point),
+    }
+}
+
+/// Returns the first event of the activity, child or Nexus operation that has caused a failure.
+fn step_behind(failure: &Failure) -> Option<i64> {
+    let mut causes = std::iter::successors(Some(failure), |failure| failure.cause.as_deref());
     let step = causes.find_map(|failure| match failure.failure_info.as_ref()? {
         FailureInfo::ActivityFailureInfo(info) => Some(info.scheduled_event_id),
         FailureInfo::ChildWorkflowExecutionFailureInfo(info) => Some(info.initiated_event_id),
         FailureInfo::NexusOperationExecutionFailureInfo(info) => Some(info.scheduled_event_id),
         _ => None,
     });
-    // Some SDKs leave the event's id out, and a worker can send any.
-    let Some(step) = step.filter(|id| (1..base.row.next_event_id).contains(id)) else { return Ok(None) };
-    Ok(match event(step)? {
-        Some(Attributes::ActivityTaskScheduledEventAttributes(it)) => Some(it.workflow_task_completed_event_id),
-        Some(Attributes::StartChildWorkflowExecutionInitiatedEventAttributes(it)) => {
-            Some(it.workflow_task_completed_event_id)
+    // A local activity has no such event.
+    step.filter(|id| *id > 0)
+}
+
+fn has_completed(event: &Attributes) -> bool {
+    match event {
+        Attributes::MarkerRecordedEventAttributes(marker) => {
+            LOCAL_ACTIVITY.contains(&&*marker.marker_name) && marker.failure.is_none()
         }
-        Some(Attributes::NexusOperationScheduledEventAttributes(it)) => Some(it.workflow_task_completed_event_id),
-        _ => None,
-    })
+        Attributes::ActivityTaskCompletedEventAttributes(_)
+        | Attributes::ChildWorkflowExecutionCompletedEventAttributes(_)
+        | Attributes::NexusOperationCompletedEventAttributes(_) => true,
+        _ => false,
+    }
 }
 
 /// Returns the run and the event to reset to.

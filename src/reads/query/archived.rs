@@ -20,7 +20,7 @@ impl Query {
             translate(condition, custom, &mut precisions);
         }
         let mut query = Self::check(&statement, custom, List::Workflows, now)?;
-        if query.grouped {
+        if query.group.is_some() {
             return Err(Invalid::unsupported("'GROUP BY' clause"));
         }
         if let Some(first) = precisions.first() {

@@ -142,7 +142,13 @@ impl<'n> Checker<'n> {
 
     /// Resolves the field of a GROUP BY.
     pub(super) fn group(&mut self, expr: &Expr) -> Checked<Field> {
-        Ok(self.column(expr)?.field)
+        let named = self.column(expr)?;
+        match named.kind() {
+            Kind::Keyword | Kind::KeywordList => Ok(named.field),
+            _ => {
+                Err(Invalid::unsupported("'GROUP BY' clause is only supported for Keyword and KeywordList attributes"))
+            }
+        }
     }
 
     fn column<'e>(&mut self, expr: &'e Expr) -> Checked<Named<'e>> {

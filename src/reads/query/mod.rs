@@ -78,7 +78,7 @@ impl From<Invalid> for Reject {
 #[derive(Debug, Clone, PartialEq)]
 pub struct Query {
     filter: Filter,
-    grouped: bool,
+    group: Option<Field>,
     order: Vec<order::SortField>,
     /// The value of `NOW()`, if the query contains it.
     now: Option<i64>,
@@ -100,13 +100,13 @@ impl Query {
     /// Like [`Query::for_list_at`], but accepts an ORDER BY.
     pub fn for_page_at(text: &str, custom: &BTreeMap<String, i32>, list: List, now: i64) -> Result<Self, Invalid> {
         let query = Self::for_count_at(text, custom, list, now)?;
-        if query.grouped {
+        if query.group.is_some() {
             return Err(Invalid::unsupported("'GROUP BY' clause"));
         }
         Ok(query)
     }
 
-    /// Checks the query of a count, which may group by ExecutionStatus.
+    /// Checks the query of a count, which may have a GROUP BY.
     pub fn for_count(text: &str, custom: &BTreeMap<String, i32>, list: List) -> Result<Self, Invalid> {
         Self::for_count_at(text, custom, list, clock::now())
     }
@@ -115,7 +115,7 @@ impl Query {
     /// division.
     pub fn of(mut conditions: Vec<Filter>) -> Self {
         conditions.push(undivided());
-        Self { filter: Filter::And(conditions), grouped: false, order: Vec::new(), now: None }
+        Self { filter: Filter::And(conditions), group: None, order: Vec::new(), now: None }
     }
 
     pub(crate) fn for_count_at(
@@ -147,11 +147,7 @@ impl Query {
         if statement.group_by.len() > 1 {
             return Err(Invalid::unsupported("'GROUP BY' clause supports only a single field"));
         }
-        for field in &statement.group_by {
-            if checker.group(field)? != Field::System(System::ExecutionStatus) {
-                return Err(Invalid::unsupported("'GROUP BY' clause is only supported for ExecutionStatus"));
-            }
-        }
+        let group = statement.group_by.first().map(|field| checker.group(field)).transpose()?;
         if list == List::Workflows && !checker.names_division {
             conditions.push(undivided());
         }
@@ -162,8 +158,8 @@ impl Query {
             Ok(order::SortField { field: checker.sortable(field)?, is_descending: *is_descending })
         });
         let order = order.collect::<Result<_, Invalid>>()?;
-        let (grouped, now) = (!statement.group_by.is_empty(), checker.names_now.then_some(now));
-        Ok(Self { filter: Filter::And(conditions), grouped, order, now })
+        let now = checker.names_now.then_some(now);
+        Ok(Self { filter: Filter::And(conditions), group, order, now })
     }
 
     /// Returns the value of `NOW()`, if the query contains it.
@@ -197,7 +193,12 @@ impl Query {
     }
 
     pub fn is_grouped_by_status(&self) -> bool {
-        self.grouped
+        self.group == Some(Field::System(System::ExecutionStatus))
+    }
+
+    /// Returns the attribute of a GROUP BY, unless it is the status.
+    pub fn grouped_attribute(&self) -> Option<&Field> {
+        self.group.as_ref().filter(|_| !self.is_grouped_by_status())
     }
 
     pub fn filter(&self) -> &Filter {

@@ -15,7 +15,7 @@ pub struct Record<'i>(pub &'i WorkflowExecutionInfo);
 
 impl<'i> Record<'i> {
     /// Returns the value of a field; `None` if it is missing or does not have the attribute's type.
-    pub(super) fn value(&self, field: &Field) -> Option<Value<'i>> {
+    pub(crate) fn value(&self, field: &Field) -> Option<Value<'i>> {
         match field {
             Field::System(system) => self.system(*system),
             Field::Attribute { name, kind } => {

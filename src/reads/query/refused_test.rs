@@ -171,14 +171,14 @@ fn values_must_compare_with_the_attribute() {
 }
 
 #[test]
-fn only_counts_group_and_only_by_status() {
+fn only_counts_group_and_only_by_keywords() {
     let grouped = |query: &str| Query::for_count(query, &custom(), List::Workflows);
     assert!(grouped("GROUP BY ExecutionStatus").expect("grouped").is_grouped_by_status());
     assert!(!grouped("WorkflowId = 'a'").expect("plain").is_grouped_by_status());
     for (query, message) in [
         (
-            "GROUP BY WorkflowType",
-            "operation is not supported: 'GROUP BY' clause is only supported for ExecutionStatus",
+            "GROUP BY StartTime",
+            "operation is not supported: 'GROUP BY' clause is only supported for Keyword and KeywordList attributes",
         ),
         (
             "GROUP BY ExecutionStatus, WorkflowType",

@@ -89,6 +89,7 @@ impl Read for CountMatches {
 impl Search for CountMatches {
     fn merge(&self, mut one: Self::Output, other: Self::Output) -> Self::Output {
         other.by_status.into_iter().for_each(|(status, count)| *one.by_status.entry(status).or_default() += count);
+        other.by_value.into_iter().for_each(|(value, count)| *one.by_value.entry(value).or_default() += count);
         StatusCounts { count: one.count + other.count, ..one }
     }
 }

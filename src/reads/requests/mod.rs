@@ -4,6 +4,7 @@ mod archive;
 mod concurrency;
 mod deployments;
 mod entities;
+mod hooks;
 mod lists;
 mod settings;
 mod shard;
@@ -104,7 +105,7 @@ reads! {
     GetRun, GetCurrent, DescribeRun, GetPending, GetHistorySize, GetHistory, GetTaskHistory, GetUpdate, GetUpdateLink,
     GetCopies, DescribeActivity, GetActivityOutcome, DescribeOperation, GetOperationOutcome, GetStandalone,
     GetSchedule, GetLastOutcome, DescribeSchedule, GetMatchingTimes, CheckTimeZone,
-    ListPage, CountMatches, CountStoredBytes, CountTrend, FindStuckRuns,
+    ListPage, CountMatches, CountStoredBytes, CountTrend, FindStuckRuns, CountNotices,
     GetJob, FindTargets, CountTargets, ResolveTarget, FindUnreachedRun, PlanReset,
     CountOtherRoutings, CountUnregistered, CountShardsWithPinned, FindPinningSchedules, CountRunning, CountBacklogs,
     GetShard, GetOutbox, GetTimeZones, ListQuarantines, GetQuarantines, GetLimitsVersion, CountOverLimits, FindHolders,

@@ -53,6 +53,7 @@ fn encode(found: Attention) -> StuckGroups {
             Reason::WaitsForParent { queue, lane } => (Some(Cause::LimitedQueue(queue)), lane),
             Reason::TaskFails { workflow_type, pattern } => (Some(Cause::WorkflowType(workflow_type)), pattern),
             Reason::ActivityRetries { activity_type, pattern } => (Some(Cause::ActivityType(activity_type)), pattern),
+            Reason::WorkerLost { activity_type } => (Some(Cause::LostActivityType(activity_type)), String::new()),
             Reason::OperationRetries { endpoint, pattern } => (Some(Cause::Endpoint(endpoint)), pattern),
             Reason::NoWorker { queue, task_type: TaskType::Workflow, version } => {
                 (Some(Cause::WorkflowQueue(queue)), version)
@@ -93,6 +94,7 @@ fn reason(cause: Option<Cause>, detail: String) -> Reason {
         Some(Cause::LimitedQueue(queue)) => Reason::WaitsForParent { queue, lane: detail },
         Some(Cause::WorkflowType(workflow_type)) => Reason::TaskFails { workflow_type, pattern: detail },
         Some(Cause::ActivityType(activity_type)) => Reason::ActivityRetries { activity_type, pattern: detail },
+        Some(Cause::LostActivityType(activity_type)) => Reason::WorkerLost { activity_type },
         Some(Cause::Endpoint(endpoint)) => Reason::OperationRetries { endpoint, pattern: detail },
         Some(Cause::WorkflowQueue(queue)) => Reason::NoWorker { queue, task_type: TaskType::Workflow, version: detail },
         Some(Cause::ActivityQueue(queue)) => Reason::NoWorker { queue, task_type: TaskType::Activity, version: detail },

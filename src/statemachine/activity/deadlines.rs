@@ -1,4 +1,4 @@
-//! An activity's due times: its four timeouts and the end of its retry backoff.
+//! An activity's due times: its four timeouts, the end of its retry backoff, and when its worker begins to be watched.
 //!
 //! Only the earliest due time has a row in the deadline table. A heartbeat postpones the heartbeat timeout without
 //! rewriting that row, so a row can fire too early. When a row fires, the real due time is therefore computed again,
@@ -9,11 +9,12 @@ use proto::temporal::api::failure::v1::failure::FailureInfo;
 use proto::temporal::api::failure::v1::{Failure, TimeoutFailureInfo};
 
 use super::owner::{End, Owner};
-use super::texts;
 use super::transitions::{self, expires, is_started};
+use super::{lost, texts};
 use crate::reject::Decided;
 use crate::state::Activity;
 use crate::tables::{self, DeadlineKey, DeadlineKind};
+use crate::trouble::workers::WATCH_AFTER;
 use crate::workflow::Run;
 use crate::{Context, Ending, Rule, retry_policy};
 
@@ -21,6 +22,8 @@ use crate::{Context, Ending, Rule, retry_policy};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Due {
     Retry,
+    /// The attempt has run for so long that it matters whether its worker lives.
+    Watch,
     Timeout(TimeoutType),
 }
 
@@ -105,9 +108,22 @@ fn next(activity: &Activity, pause: Pause) -> Option<(i64, Due)> {
     } else if activity.retry_due != 0 {
         [Some((activity.retry_due, Due::Retry)), closes, None]
     } else {
-        [after(activity.attempt_scheduled_time, activity.schedule_to_start, TimeoutType::ScheduleToStart), closes, None]
+        // The wait must not end the activity while an attempt that was given up may still bring its result.
+        let lost_ends =
+            activity.given_up.last().map_or(0, |lost| lost.started_time.saturating_add(activity.start_to_close));
+        [
+            after(
+                activity.attempt_scheduled_time.max(lost_ends),
+                activity.schedule_to_start,
+                TimeoutType::ScheduleToStart,
+            ),
+            closes,
+            None,
+        ]
     };
-    candidates.into_iter().flatten().min_by_key(|(at, _)| *at)
+    let is_unwatched = is_started(activity) && activity.worker.is_some() && activity.watch_key.is_empty();
+    let watch = is_unwatched.then(|| (activity.started_time.saturating_add(WATCH_AFTER), Due::Watch));
+    candidates.into_iter().chain([watch]).flatten().min_by_key(|(at, _)| *at)
 }
 
 /// Returns the open run and the activity that a fired deadline belongs to, or `None` if the deadline is stale.
@@ -145,7 +161,10 @@ pub fn fire(ctx: &mut Context<'_, '_>, mut owner: impl Owner, mut activity: Acti
     match next(&activity, Pause::of(ctx, &owner)) {
         Some((at, Due::Timeout(kind))) if at <= ctx.now => return time_out(ctx, owner, activity, kind),
         Some((at, Due::Retry)) if at <= ctx.now => transitions::make_ready(ctx, &mut owner, &mut activity),
-        _ => {
+        next => {
+            if next.is_some_and(|(at, due)| due == Due::Watch && at <= ctx.now) {
+                lost::watch(ctx, &owner, &mut activity);
+            }
             arm(ctx, &owner, &mut activity);
             owner.save(ctx.txn, &activity);
         }
@@ -189,7 +208,7 @@ fn time_out(
 
 /// Returns the failure for an activity timeout. As on Temporal, a standalone activity's failure has no source, and a
 /// workflow activity's schedule-to-close timeout always has the message that there was not enough time for a retry.
-fn timeout_failure(kind: TimeoutType, is_standalone: bool) -> Failure {
+pub(super) fn timeout_failure(kind: TimeoutType, is_standalone: bool) -> Failure {
     let message = match kind {
         TimeoutType::ScheduleToClose if !is_standalone => texts::NO_TIME_LEFT.to_owned(),
         kind => format!("activity {} timeout", retry_policy::timeout_name(kind)),

@@ -75,5 +75,6 @@ fn closed(txn: &mut Txn<'_>, run: &mut Run, scheduled_event_id: i64) -> Result<(
     };
     tables::delete_activity(txn, run.key, &activity)?;
     run.row.pending_activities -= 1;
+    crate::trouble::note(run, scheduled_event_id, None);
     Ok(())
 }

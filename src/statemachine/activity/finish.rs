@@ -5,11 +5,11 @@ use proto::temporal::api::failure::v1::Failure;
 
 use super::owner::{End, Owner};
 use super::transitions::{self, is_started};
-use super::{heartbeat, lookup, texts};
+use super::{heartbeat, lookup, lost, texts};
 use crate::op::{Done, FailActivityAnswer, answer};
 use crate::reject::Decided;
 use crate::state::Activity;
-use crate::{Context, Ending, Rule, checked, failure};
+use crate::{Context, Ending, Rule, checked, failure, retry_policy};
 
 const DONE: Decided<answer::Kind> = Ok(answer::Kind::Done(Done {}));
 
@@ -47,7 +47,10 @@ pub fn complete_of(
         fail_too_large(ctx, owner, activity, texts::RESULT_TOO_LARGE, &op.identity)?;
         return DONE;
     }
-    let mut activity = owner.pending(ctx, op.task)?;
+    let mut activity = match owner.pending(ctx, op.task) {
+        Ok(activity) => activity,
+        Err(refusal) => lost::late(ctx, &owner, op.task, refusal).map(|late| lost::go_back(ctx, &owner, late))?,
+    };
     transitions::release(ctx, &owner, &mut activity);
     if !is_started(&activity) {
         activity.started_time = ctx.now;
@@ -78,7 +81,17 @@ pub fn fail_of(
     if owner.seen_before(&ctx.op_id) {
         return Ok(answer);
     }
-    let mut activity = lookup::started(ctx, &owner, op.task)?;
+    let mut activity = match lookup::started(ctx, &owner, op.task) {
+        Ok(activity) => activity,
+        Err(refusal) => {
+            let late = lost::late(ctx, &owner, op.task, refusal)?;
+            // The retry that such a failure calls for has been made.
+            if retry_policy::is_retryable(failure.as_ref(), &late.0.retry_policy.clone().unwrap_or_default()) {
+                return Ok(answer);
+            }
+            lost::go_back(ctx, &owner, late)
+        }
+    };
     if op.has_last_heartbeat_details && !details_too_large {
         heartbeat::record(ctx, &owner, &mut activity, op.last_heartbeat_details.clone());
     }

@@ -5,7 +5,8 @@ use proto::temporal::api::common::v1::Payloads;
 
 use super::finish::fail_too_large;
 use super::owner::Owner;
-use super::{lookup, texts};
+use super::transitions::is_started;
+use super::{lookup, lost, texts};
 use crate::op::{HeartbeatAnswer, answer};
 use crate::reject::Decided;
 use crate::state::Activity;
@@ -29,7 +30,14 @@ pub fn decide_of(
         }
         return Ok(answer::Kind::Heartbeat(HeartbeatAnswer { cancel_requested: true, ..Default::default() }));
     }
-    let mut activity = lookup::started(ctx, &owner, op.task)?;
+    let mut activity = match lookup::started(ctx, &owner, op.task) {
+        Ok(activity) => activity,
+        // An attempt that was given up may go on until another one has begun.
+        Err(refusal) => match is_started(&lost::late(ctx, &owner, op.task, refusal)?.0) {
+            true => return Err(owner.not_running()),
+            false => return Ok(answer::Kind::Heartbeat(HeartbeatAnswer::default())),
+        },
+    };
     record(ctx, &owner, &mut activity, op.details.clone());
     if ctx.has(Rule::HeartbeatSetsIdentity) && !op.identity.is_empty() {
         activity.last_worker_identity.clone_from(&op.identity);

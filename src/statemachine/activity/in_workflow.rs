@@ -14,7 +14,7 @@ use crate::reject::{Decided, Stop};
 use crate::state::Activity;
 use crate::workflow::run::Extras;
 use crate::workflow::{Run, close, pause_info, task};
-use crate::{Context, Reject, Txn, tables};
+use crate::{Context, Reject, Txn, tables, trouble};
 
 impl Owner for Run {
     fn metadata(&self) -> Metadata<'_> {
@@ -40,6 +40,10 @@ impl Owner for Run {
 
     fn is_settled_for(&self, worker: Option<&crate::deployment::Version>) -> bool {
         crate::deployment::transition::is_settled_for(self, worker)
+    }
+
+    fn is_open(&self) -> bool {
+        Run::is_open(self)
     }
 
     fn next_stamp(&mut self) -> u64 {
@@ -69,6 +73,7 @@ impl Owner for Run {
 
     fn save(&mut self, txn: &mut Txn<'_>, activity: &Activity) {
         tables::put_activity(txn, self.key, activity);
+        trouble::note(self, activity.scheduled_event_id, trouble::of_activity(activity));
     }
 
     /// Records the start if a worker had the activity, then the closing event, and schedules a workflow task.

@@ -27,6 +27,7 @@ pub mod finish;
 pub mod heartbeat;
 mod in_workflow;
 pub mod lookup;
+pub(crate) mod lost;
 pub(crate) mod options;
 pub mod owner;
 pub mod schedule;
@@ -50,6 +51,7 @@ pub struct EagerTarget {
     pub identity: String,
     pub request_id: String,
     pub control_queue: String,
+    pub worker: Option<crate::state::Worker>,
     pub version: Option<crate::deployment::Version>,
 }
 

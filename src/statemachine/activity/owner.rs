@@ -65,6 +65,8 @@ pub trait Owner: Sized {
         true
     }
 
+    fn is_open(&self) -> bool;
+
     fn next_stamp(&mut self) -> u64;
 
     /// Returns whether the request with this op id was already applied, and remembers the id if not.

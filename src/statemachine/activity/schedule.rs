@@ -15,7 +15,7 @@ use crate::time::duration;
 use crate::workflow::Run;
 use crate::workflow::commands::{Refused, missing_attributes};
 use crate::workflow::run::Extras;
-use crate::{Context, Fault, concurrency, op, retry_policy, tables, task_queue};
+use crate::{Context, Fault, Rule, concurrency, op, retry_policy, tables, task_queue};
 
 /// An activity that has its event, and is neither ready nor started yet.
 #[derive(Debug)]
@@ -65,6 +65,7 @@ pub fn dispatch(
         Some(worker) => {
             activity.last_deployment_version.clone_from(&worker.version);
             cancel::note_control_queue(ctx, &mut activity, &worker.control_queue);
+            activity.worker = ctx.kept(Rule::Troubles, &worker.worker);
             transitions::begin(ctx, run, &mut activity, &worker.identity, &worker.request_id);
             let mut started = start::answer(run, &activity, &scheduled);
             start::remove_retry_policy(&mut started);
@@ -96,6 +97,7 @@ pub fn offer(ctx: &mut Context<'_, '_>, owner: &mut impl Owner, activity: &mut A
     let poller = held.poller.unwrap_or_default();
     activity.last_deployment_version.clone_from(&activity.queued_for);
     cancel::note_control_queue(ctx, activity, &poller.control_queue);
+    activity.worker = ctx.kept(Rule::Troubles, &poller.worker);
     transitions::begin(ctx, owner, activity, &poller.identity, &poller.request_id);
     Some(held.id)
 }

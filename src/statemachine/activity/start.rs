@@ -14,7 +14,7 @@ use crate::state::Activity;
 use crate::tables::RunKey;
 use crate::time::timestamp;
 use crate::workflow::Run;
-use crate::{Context, Fault, Kv, Reject, TaskType, checked, concurrency, tables, task_queue};
+use crate::{Context, Fault, Kv, Reject, Rule, TaskType, checked, concurrency, tables, task_queue, trouble};
 
 pub fn decide(ctx: &mut Context<'_, '_>, op: checked::StartTask<'_>) -> Decided<answer::Kind> {
     let wanted = op.task;
@@ -33,6 +33,7 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: checked::StartTask<'_>) -> Decided<
         return Ok(Reject::not_found(texts::NOT_RUNNING).into());
     }
     let activity = hand_out(ctx, &mut run, activity, op)?;
+    trouble::store(ctx, &mut run)?;
     let scheduled = scheduled_event(ctx.txn, run.key, activity.scheduled_event_id)?;
     Ok(answer::Kind::ActivityTaskStarted(answer(&run, &activity, &scheduled)))
 }
@@ -56,6 +57,7 @@ pub fn hand_out(
         activity.last_deployment_version = worker;
         concurrency::activity::admit(ctx, owner, &mut activity, op.task)?;
         cancel::note_control_queue(ctx, &mut activity, &poller.control_queue);
+        activity.worker = ctx.kept(Rule::Troubles, &poller.worker);
         transitions::begin(ctx, owner, &mut activity, &poller.identity, &poller.request_id);
     }
     Ok(activity)
@@ -176,6 +178,7 @@ pub(super) fn reference(owner: &impl Owner, activity: &Activity) -> TaskRef {
         priority: i32::from(key.priority),
         queue: key.queue.name,
         standalone: metadata.is_standalone,
+        worker: activity.worker.unwrap_or_default().id,
         ..Default::default()
     }
 }

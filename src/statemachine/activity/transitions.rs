@@ -10,6 +10,7 @@ use proto::temporal::api::failure::v1::Failure;
 use super::deadlines;
 use super::owner::Owner;
 use crate::state::Activity;
+use crate::trouble::workers;
 use crate::{Context, Rule, concurrency, failure, retry_policy, task_queue};
 
 pub fn is_started(activity: &Activity) -> bool {
@@ -28,6 +29,8 @@ pub fn expires(activity: &Activity) -> i64 {
 /// concurrency limit.
 pub fn release(ctx: &mut Context<'_, '_>, owner: &impl Owner, activity: &mut Activity) {
     concurrency::activity::free(ctx, owner, activity);
+    workers::unwatch(ctx.txn, &mut activity.watch_key);
+    (activity.worker, activity.is_worker_lost) = (None, false);
     release_rows(ctx, owner, activity);
 }
 
@@ -35,6 +38,7 @@ pub fn release(ctx: &mut Context<'_, '_>, owner: &impl Owner, activity: &mut Act
 pub fn release_rows(ctx: &mut Context<'_, '_>, owner: &impl Owner, activity: &mut Activity) {
     if std::mem::take(&mut activity.queued) {
         task_queue::ready_key_of_activity(owner, activity).delete(ctx.txn);
+        activity.waits_for = 0;
     }
     deadlines::disarm(ctx, owner, activity);
 }

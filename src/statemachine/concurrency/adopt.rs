@@ -76,8 +76,11 @@ fn activity_lacks_place(activity: &Activity, queue: &QueueKey) -> bool {
         && activity.counted_in.is_empty()
 }
 
-/// Returns the id of an activity's owner and, unless it is a standalone activity, its row. Returns `None` if it has closed.
-fn owner(kv: &dyn Kv, key: RunKey, queue: &QueueKey) -> Result<Option<(String, Option<Box<Run>>)>, Fault> {
+/// The id of an activity's owner and, unless it is a standalone activity, its row.
+type Owner = (String, Option<Box<Run>>);
+
+/// Returns `None` if the owner has closed.
+fn owner(kv: &dyn Kv, key: RunKey, queue: &QueueKey) -> Result<Option<Owner>, Fault> {
     let is_open = |namespace_id: &str, close_time| namespace_id == queue.namespace_id && close_time == 0;
     Ok(match tables::run(kv, key)? {
         Some(run) => is_open(&run.namespace_id, run.close_time).then(|| (run.workflow_id.clone(), Some(run))),

@@ -29,6 +29,7 @@ pub fn apply(txn: &mut Txn<'_>, run: &mut Run, event_id: i64, time: i64, attribu
             Ok(())
         }
         A::NexusOperationStartedEventAttributes(a) => {
+            crate::trouble::note(run, a.scheduled_event_id, None);
             change(txn, run, a.scheduled_event_id, |row| start(row, &a.operation_token, time))
         }
         A::NexusOperationCancelRequestedEventAttributes(a) => {
@@ -44,6 +45,7 @@ pub fn apply(txn: &mut Txn<'_>, run: &mut Run, event_id: i64, time: i64, attribu
             let id = ended(attributes).ok_or_else(|| Fault::corrupt("event", "not about a Nexus operation"))?;
             tables::delete_nexus_operation(txn, run.key, id);
             run.row.pending_nexus_operations -= 1;
+            crate::trouble::note(run, id, None);
             Ok(())
         }
     }

@@ -14,7 +14,7 @@ use crate::reject::Decided;
 use crate::tables::{self, DeadlineKey, NexusKey, RunKey};
 use crate::workflow::run::{self, Extras};
 use crate::workflow::{Run, close, task};
-use crate::{Context, Fault, Kv, Reject, failure};
+use crate::{Context, Fault, Kv, Reject, failure, trouble};
 
 /// A pending operation, with the ids of its caller.
 pub struct Pending {
@@ -85,7 +85,15 @@ pub fn settle(ctx: &mut Context<'_, '_>, op: &Settle) -> Decided<()> {
         Progress::Retry(error) => {
             operation::back_off(&mut row, ctx.now, error);
             store(ctx, &run, &row);
-            return Ok(());
+            if !is_started(&row) && operation::attempts(&row) >= trouble::RETRYING_ATTEMPT - 1 {
+                let (kind, error_type) = (trouble::Kind::OperationRetries.into(), trouble::error_type(error));
+                trouble::note(
+                    &mut run,
+                    row.scheduled_event_id,
+                    Some(trouble::Trouble { kind, error_type, ..Default::default() }),
+                );
+            }
+            return trouble::store(ctx, &mut run);
         }
         Progress::Started(token) => started(&row, token),
         Progress::Ended(outcome) => ended(ctx, &row, &outcome),

@@ -199,6 +199,8 @@ fn of_kind(kind: &Kind) -> Option<Subject> {
         Kind::StartTask(op) => task(&op.task),
         Kind::UnqueueTask(op) => task(&op.task),
         Kind::ReturnTask(op) => task(&op.task),
+        Kind::JudgeWorker(op) => task(&op.watched.as_ref()?.task),
+        Kind::NoteWait(op) => task(&op.task),
         Kind::CompleteWorkflowTask(op) => task(&op.task),
         Kind::FailWorkflowTask(op) => task(&op.task),
         Kind::HeartbeatActivity(op) => task(&op.task),
@@ -232,7 +234,7 @@ fn of_kind(kind: &Kind) -> Option<Subject> {
         | Kind::MakePostings(_) => None,
         Kind::AckOutbox(_) | Kind::Release(_) | Kind::Resync(_) | Kind::TimeZones(_) | Kind::CopyLimits(_) => None,
         Kind::Standby(_) | Kind::SealShard(_) | Kind::AssignSlots(_) | Kind::RetireShard(_) => None,
-        Kind::Concurrency(_) | Kind::Archive(_) => None,
+        Kind::Concurrency(_) | Kind::Archive(_) | Kind::Hooks(_) => None,
         // The system shard has no subjects.
         Kind::PutSettings(_) | Kind::SetReplicas(_) | Kind::ChangeShards(_) => None,
         Kind::InitCluster(_) | Kind::PutNode(_) | Kind::JoinNode(_) | Kind::RemoveNode(_) | Kind::FinishNode(_) => None,

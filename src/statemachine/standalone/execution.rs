@@ -171,6 +171,10 @@ impl Owner for Execution {
         }
     }
 
+    fn is_open(&self) -> bool {
+        Execution::is_open(self)
+    }
+
     fn next_stamp(&mut self) -> u64 {
         self.touch().next_stamp += 1;
         self.row.next_stamp

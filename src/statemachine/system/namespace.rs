@@ -130,6 +130,16 @@ pub fn update(ctx: &mut Context<'_, '_>, op: checked::UpdateNamespace<'_>) -> De
     Ok(answer::Kind::Namespace(NamespaceAnswer { namespace: Some(row) }))
 }
 
+/// Returns what an op on a data shard needs to know of a namespace.
+pub fn metadata(row: &state::Namespace) -> crate::op::NamespaceMetadata {
+    crate::op::NamespaceMetadata {
+        id: row.id.clone(),
+        name: row.info.as_ref().map(|info| info.name.clone()).unwrap_or_default(),
+        retention: retention(row),
+        search_attributes: row.search_attributes.clone(),
+    }
+}
+
 /// Returns the retention of closed runs in ns.
 pub(crate) fn retention(row: &state::Namespace) -> i64 {
     nanos_or_zero(row.config.as_ref().and_then(|config| config.workflow_execution_retention_ttl.as_ref()))

@@ -18,6 +18,7 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &RecoverCluster) -> Decided<answer:
     // Switch to the entry's format: the surviving node knows it, and no other node is left to ask.
     cluster.feature_level = ctx.format.number();
     cluster.survival = None;
+    cluster.is_drill = op.is_drill && ctx.has(Rule::Troubles);
     if let Some(policy) = &mut cluster.policy {
         super::policy::recover(policy, op.is_drill);
     }

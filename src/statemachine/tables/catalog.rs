@@ -142,6 +142,8 @@ tables! {
     ArchiveStub = 128, Owned, BeforeEnd(18), None;
     ArchiveFile = 129, Owned, Nowhere, None;
     ArchiveErased = 130, Owned, BeforeEnd(18), None;
+    Watched = 131, Owned, BeforeEnd(26), None;
+    Notice = 132, Queue, BeforeEnd(26), None;
 }
 
 /// Returns the message type for weighing a row's value, if user input determines how costly the value is to decode.

@@ -33,6 +33,7 @@ mod settings;
 mod shard;
 mod standalone;
 mod systems;
+mod trouble;
 mod unfinished;
 mod visible;
 
@@ -64,5 +65,6 @@ pub use settings::*;
 pub use shard::*;
 pub use standalone::*;
 pub use systems::*;
+pub use trouble::*;
 pub use unfinished::*;
 pub use visible::{List, ListId, Place, VisibleKey};

@@ -147,6 +147,11 @@ impl ReadyKey {
         read(kv, &self.encode(), &self.after_lane(), max)
     }
 
+    /// Returns at most `max` rows from the key `from` up to the key `to`.
+    pub fn between(kv: &dyn Kv, from: &[u8], to: &[u8], max: usize) -> Result<Vec<Row>, Fault> {
+        read(kv, from, to, max)
+    }
+
     /// Returns the first row of each lane, for at most `max` lanes from the key `from` on, and the key to continue
     /// from. A lane is a queue's tasks with one priority and fairness key. Without `queue`, lists all the shard's
     /// queues.

@@ -106,6 +106,7 @@ pub fn queue_workflow_task(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<
         namespace: run.row.namespace.clone(),
         enqueues: task.enqueues,
         awaits_place: run.row.awaits_place && !task.sticky,
+        is_noted: false,
     };
     put(ctx, key, &row);
     Ok(())
@@ -165,6 +166,7 @@ pub fn queue_activity(ctx: &mut Context<'_, '_>, owner: &impl Owner, activity: &
         namespace: metadata.namespace.into(),
         enqueues: activity.enqueues,
         awaits_place: false,
+        is_noted: false,
     };
     put(ctx, ready_key_of_activity(owner, activity), &row);
 }

@@ -27,6 +27,7 @@ pub(super) fn command(key: &str, value: &str) -> Option<Command> {
                 match option.split_once('/').unwrap_or((option, "")) {
                     ("heartbeat", time) => attributes.heartbeat_timeout = Some(duration(seconds(time))),
                     ("to-close", time) => attributes.schedule_to_close_timeout = Some(duration(seconds(time))),
+                    ("timeout", time) => attributes.start_to_close_timeout = Some(duration(seconds(time))),
                     ("to-start", time) => attributes.schedule_to_start_timeout = Some(duration(seconds(time))),
                     ("attempts", number) => {
                         attributes.retry_policy = Some(RetryPolicy {

@@ -193,6 +193,8 @@ fn project_row(mut row: Row) -> Row {
         retention_deadline: 0,
         is_for_archive: false,
         lacks_serialization_context: false,
+        troubles: Vec::new(),
+        failure_type: String::new(),
         run_deadline: 0,
         first_task_deadline: 0,
         create_request_id: String::new(),

@@ -276,7 +276,13 @@ fn has_no_reader(proposal: &Proposal) -> bool {
     let kind = proposal.op.as_ref().and_then(|op| op.kind.as_ref());
     matches!(
         kind,
-        Some(Kind::UnqueueTask(_) | Kind::ReturnTask(_) | Kind::ChangeRetention(_) | Kind::DeleteWorkflow(_))
+        Some(
+            Kind::UnqueueTask(_)
+                | Kind::ReturnTask(_)
+                | Kind::ChangeRetention(_)
+                | Kind::DeleteWorkflow(_)
+                | Kind::JudgeWorker(_)
+        )
     )
 }
 

@@ -26,6 +26,7 @@ mod schedules;
 pub mod script;
 mod splits;
 mod standalone;
+mod troubles;
 mod updates;
 
 #[cfg(test)]

@@ -49,7 +49,8 @@ use crate::{Format, Outcome, TaskType, op};
 pub struct Script {
     pub(super) harness: Harness,
     workflow_task: Option<TaskRef>,
-    activity_task: Option<TaskRef>,
+    pub(super) activity_task: Option<TaskRef>,
+    pub(super) kept_task: Option<TaskRef>,
     pub(super) dispatched: Option<TaskRef>,
     output: String,
     pub(super) last: namespaces::Last,
@@ -100,6 +101,7 @@ pub fn run_in(harness: Harness, text: &str, mut after_line: impl FnMut(&Harness)
         harness,
         workflow_task: None,
         activity_task: None,
+        kept_task: None,
         dispatched: None,
         last: Default::default(),
         calls: BTreeMap::new(),
@@ -174,6 +176,7 @@ impl Script {
             verb if failures::step(self, verb, &words) => {}
             verb if super::places::step(self, verb, &words) => {}
             verb if super::archive::step(self, verb, &words) => {}
+            verb if super::troubles::step(self, verb, &words) => {}
             verb if batches::step(self, verb, &words) => {}
             verb if standalone::step(self, verb, &words) => {}
             verb if deployments::step(self, verb, &words) => {}
@@ -330,6 +333,10 @@ impl Script {
             identity: words.get("worker", "A").into(),
             deployment: deployments::worker(words),
             is_expected: words.has("expected"),
+            worker: words.has("key").then(|| crate::state::Worker {
+                id: crate::trouble::workers::id("", words.get("key", "")),
+                ..Default::default()
+            }),
             ..Default::default()
         };
         let answer = self.harness.poll_as(task_type, &queue, poller);
@@ -379,6 +386,7 @@ impl Script {
             nexus_endpoints: nexus::endpoints(),
             bad_binary: words.has("bad-binary"),
             other_namespaces: Vec::new(),
+            worker: None,
             namespace: Some(self.harness.namespace.clone()),
             task: self.workflow_task.clone(),
             request: Some(request),

@@ -61,6 +61,11 @@ pub const OF_PRIORITY: [(&str, Type); 2] = [(FAIRNESS_KEY, Type::Keyword), (PRIO
 /// An attribute that only the description of a run has, while the run waits for a place under a concurrency limit.
 pub const WAITS_FOR: &str = "EverstepWaitsFor";
 
+/// Returns whether the server adds this attribute to lists or descriptions, without storing it among the run's own.
+pub fn is_derived(name: &str) -> bool {
+    name == WAITS_FOR || OF_PRIORITY.iter().chain(&crate::trouble::ATTRIBUTES).any(|(derived, _)| *derived == name)
+}
+
 /// Validates attributes that a caller sets, and returns them as they are stored, with their types. [`check_size`]
 /// checks their size.
 pub fn check(

@@ -12,7 +12,7 @@ use crate::state::{Run as Row, Visible};
 use crate::tables::{List, VisibleKey};
 use crate::time::{duration, timestamp, timestamp_if_set};
 use crate::workflow::{Run, keywords};
-use crate::{Context, Fault, Rule};
+use crate::{Context, Fault, Rule, trouble};
 
 /// Writes a run's visibility row. When the run closes, the row moves from the open to the closed part of the list.
 pub fn write(ctx: &mut Context<'_, '_>, run: &mut Run) -> Result<(), Fault> {
@@ -22,18 +22,21 @@ pub fn write(ctx: &mut Context<'_, '_>, run: &mut Run) -> Result<(), Fault> {
     run.row.visible = true;
     run.row.visible_sort_time = time;
     count_pin(ctx.txn, run);
-    let info = if ctx.has(Rule::PriorityAttributes) { info_with_priority(&run.row) } else { info(&run.row) };
+    let info = if ctx.has(Rule::PriorityAttributes) { listed_info(&run.row) } else { info(&run.row) };
     let new = (key(run, closed), Visible { info: Some(info) });
     change(ctx, old.as_ref(), Some(&new))?;
     Ok(())
 }
 
-/// Like [`info`], with the run's priority key and fairness key as search attributes.
-pub fn info_with_priority(row: &Row) -> WorkflowExecutionInfo {
+/// Like [`info`], with the run's troubles, priority key and fairness key as search attributes.
+pub fn listed_info(row: &Row) -> WorkflowExecutionInfo {
     let mut info = info(row);
-    let Some(priority) = &row.priority else { return info };
     let mut add =
         |name: &str, value| info.search_attributes.get_or_insert_default().indexed_fields.insert(name.into(), value);
+    for (name, value) in trouble::attributes(row) {
+        add(name, value);
+    }
+    let Some(priority) = &row.priority else { return info };
     if !priority.fairness_key.is_empty() {
         add(attributes::FAIRNESS_KEY, keywords::keyword_payload(&priority.fairness_key));
     }

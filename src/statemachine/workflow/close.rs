@@ -8,6 +8,7 @@ use super::run::Extras;
 use super::start::{self, NewRun};
 use super::{Run, buffer, cleanup, retention, task};
 use crate::reject::Decided;
+use crate::trouble::{self, hooks};
 use crate::{Context, Ending, Rule, callback, child, concurrency, schedule, update};
 
 /// Identity in events that the server itself causes.
@@ -35,6 +36,7 @@ pub fn finish(ctx: &mut Context<'_, '_>, mut run: Run) -> Decided<()> {
 pub fn end_chain(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<()> {
     cleanup::end_children(ctx, run)?;
     release_all(ctx, run)?;
+    hooks::run_ended(ctx, &run.row)?;
     child::end::report_to_parent(ctx, run)?;
     schedule::workflow::report_close(ctx, run)?;
     callback::schedule_all(ctx, run.key, run.row.callbacks)
@@ -77,10 +79,14 @@ pub fn finish_with_successor(
     new_run_id: String,
     successor: NewRun,
 ) -> Decided<()> {
-    // A cron workflow holds no place between its times.
-    let place = run.row.place.clone().filter(|_| successor.started.initiator() != ContinueAsNewInitiator::CronSchedule);
+    // A cron workflow holds no place between its times, and each of its runs ends for hooks.
+    let is_cron = successor.started.initiator() == ContinueAsNewInitiator::CronSchedule;
+    let place = run.row.place.clone().filter(|_| !is_cron);
     cleanup::end_children(ctx, &run)?;
     release_all(ctx, &mut run)?;
+    if is_cron {
+        hooks::run_ended(ctx, &run.row)?;
+    }
     callback::of_update::schedule_ended(ctx, &run)?;
     run.current_changed = false;
     let schedule_action = run.row.schedule_action.clone();
@@ -104,6 +110,7 @@ fn release_all(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<()> {
     cleanup::disarm_all(ctx, run)?;
     update::close_all(ctx, run)?;
     buffer::drop_all(ctx, run)?;
+    trouble::close(ctx, run);
     run.row.sticky = None;
     run.row.last_close_batch_event_id = run.row.next_event_id - 1;
     ctx.txn.effect(Ending::Run(run.status()).of_run(&run.row));

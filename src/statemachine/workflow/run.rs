@@ -17,7 +17,7 @@ use super::{buffer, events, evolve, history_limits, retried_calls, task};
 use crate::reject::{Decided, code};
 use crate::tables::{self, RunKey};
 use crate::time::timestamp;
-use crate::{Context, Effect, Kv, Reject, concurrency, op, state, task_queue, visibility};
+use crate::{Context, Effect, Kv, Reject, concurrency, op, state, task_queue, trouble, visibility};
 
 /// Number of recent requests that a run remembers, to give their retries the same answer.
 const RECENT_OPS_MAX: usize = 16;
@@ -53,6 +53,8 @@ pub struct Run {
     pub current_changed: bool,
     /// Set if an update reached a new stage, so that its waiters must be woken.
     pub updates_changed: bool,
+    /// The troubles of activities and Nexus operations that this op has changed, by their Scheduled events.
+    pub noted: Vec<(i64, Option<trouble::Trouble>)>,
 }
 
 impl Run {
@@ -67,6 +69,7 @@ impl Run {
             visible_changed: false,
             current_changed: false,
             updates_changed: false,
+            noted: Vec::new(),
         }
     }
 
@@ -295,6 +298,7 @@ impl Run {
         history_limits::enforce(ctx, &mut self)?;
         concurrency::workflow::wait_if_limited(ctx, &mut self)?;
         task_queue::queue_workflow_task(ctx, &mut self)?;
+        trouble::update(ctx, &mut self)?;
         let changed = self.new_events().next().is_some() || self.updates_changed;
         self.write_events(ctx)?;
         self.row.state_transitions += 1;

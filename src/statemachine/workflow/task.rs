@@ -30,7 +30,8 @@ use crate::reject::Decided;
 use crate::state::{WorkflowTask, workflow_task::Type};
 use crate::tables::{DeadlineKey, DeadlineKind};
 use crate::time::{MINUTE, SECOND, duration, timestamp};
-use crate::{Context, Rule, op, task_queue, update};
+use crate::trouble::workers;
+use crate::{Context, Ending, Rule, op, task_queue, update};
 
 /// Number of workflow task attempts that have the normal timeout. Later attempts back off through a longer timeout
 /// instead of a delay.
@@ -170,6 +171,7 @@ pub fn disarm(ctx: &mut Context<'_, '_>, run: &mut Run) {
         deadline(run.key, &task, kind).delete(ctx.txn);
         task.deadline = 0;
     }
+    workers::unwatch(ctx.txn, &mut task.watch_key);
     run.row.task = Some(task);
     unqueue(ctx, run);
 }
@@ -179,6 +181,7 @@ pub fn unqueue(ctx: &mut Context<'_, '_>, run: &mut Run) {
     let Some(mut task) = run.row.task.take() else { return };
     if std::mem::take(&mut task.queued) {
         task_queue::ready_key_of_workflow_task(run, &task).delete(ctx.txn);
+        task.waits_for = 0;
     }
     run.row.task = Some(task);
 }
@@ -261,7 +264,21 @@ pub fn start(ctx: &mut Context<'_, '_>, run: &mut Run, poller: &op::Poller, work
     task.deadline = ctx.now.saturating_add(task.start_to_close);
     let deadline = deadline(run.key, task, DeadlineKind::TaskStartToClose);
     deadline.put(ctx.txn, "");
+    task.worker = ctx.kept(Rule::Troubles, &poller.worker);
+    if task.start_to_close > workers::WATCH_AFTER {
+        watch(ctx, run);
+    }
     update::mark_sent(ctx, run)
+}
+
+fn watch(ctx: &mut Context<'_, '_>, run: &mut Run) {
+    let started = started_answer(run).and_then(|answer| answer.task);
+    let task = started.map(|task| op::TaskRef { queue: run.row.task_queue.clone(), ..task });
+    let usual_end = ctx.now.saturating_add(run.row.task_timeout);
+    if let Some(running) = run.row.task.as_mut() {
+        running.watch_key =
+            workers::watch(ctx.txn, &op::WatchedTask { task, worker: running.worker, is_lost: false, usual_end });
+    }
 }
 
 /// Takes back a start that has no event. The task then waits in the normal queue, because its worker may be gone.
@@ -388,6 +405,9 @@ pub fn fail(
 ) -> Decided<()> {
     release_failed(ctx, run)?;
     let Some(task) = run.row.task.clone() else { return Ok(()) };
+    if ![Cause::ForceCloseCommand, Cause::ResetWorkflow].contains(&cause) {
+        ctx.txn.effect(Ending::TaskFailed(cause).of_run(&run.row));
+    }
     if task.r#type() == Type::Transient {
         remove_failed(run, true);
         problems::count(ctx, run, None);
@@ -464,6 +484,7 @@ pub fn started_answer(run: &Run) -> Option<Box<op::WorkflowTaskStarted>> {
             started_time: task.started_time,
             workflow_type: run.row.workflow_type.clone(),
             queue: task_queue::queue_of_workflow_task(task),
+            worker: task.worker.unwrap_or_default().id,
             ..Default::default()
         }),
         namespace: run.row.namespace.clone(),

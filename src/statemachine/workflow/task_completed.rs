@@ -16,6 +16,7 @@ use crate::deployment::{Version, route, transition, version};
 use crate::op::{CompleteWorkflowTask, CompleteWorkflowTaskAnswer, NamespaceMetadata, WorkflowTaskStarted, answer};
 use crate::reject::{Decided, Stop, code};
 use crate::state::Sticky;
+use crate::state::Worker;
 use crate::state::workflow_task::Type;
 use crate::text::pascal_case;
 use crate::time::nanos_or_zero;
@@ -118,7 +119,7 @@ fn complete(
     refuse_bad_binary(op, request)?;
     task::disarm(ctx, &mut run);
     if leaves_no_trace(ctx, &run, request) {
-        return discard(ctx, run, request);
+        return discard(ctx, run, request, op.worker);
     }
     if task.r#type() == Type::Transient {
         task::write_events(ctx, &mut run)?;
@@ -136,7 +137,7 @@ fn complete(
         nexus_endpoints: &op.nexus_endpoints,
         completed_event_id,
         identity: &request.identity,
-        eager: eager_target(ctx, request),
+        eager: eager_target(ctx, request, op.worker),
         commands: &request.commands,
     };
     run.buffers_events = true;
@@ -176,7 +177,7 @@ fn complete(
             false => task::schedule(ctx, &mut run, 0)?,
         }
     }
-    continue_run(ctx, run, request, results, 0)
+    continue_run(ctx, run, (request, op.worker), results, 0)
 }
 
 /// Fails the workflow task if the worker's binary checksum is marked as bad.
@@ -204,7 +205,12 @@ fn leaves_no_trace(ctx: &Context<'_, '_>, run: &Run, request: &Request) -> bool 
     messages::only_rejections(&request.messages) && (news == 0 || discards && news <= DISCARDED_EVENTS_MAX)
 }
 
-fn discard(ctx: &mut Context<'_, '_>, mut run: Run, request: &Request) -> Result<answer::Kind, Refused> {
+fn discard(
+    ctx: &mut Context<'_, '_>,
+    mut run: Run,
+    request: &Request,
+    sender: Option<Worker>,
+) -> Result<answer::Kind, Refused> {
     task::drop_speculative(ctx, &mut run);
     set_sticky(ctx, &mut run, request);
     Messages::new(&request.messages).handle_rest(ctx, &mut run)?;
@@ -216,7 +222,7 @@ fn discard(ctx: &mut Context<'_, '_>, mut run: Run, request: &Request) -> Result
     if let Some(call) = run.recent_op(&ctx.op_id) {
         call.reset_history_event_id = rewind_to;
     }
-    continue_run(ctx, run, request, Results::default(), rewind_to)
+    continue_run(ctx, run, (request, sender), Results::default(), rewind_to)
 }
 
 /// Returns whether the request is a workflow task heartbeat: it only asks for a new task, because the worker needs more
@@ -303,11 +309,12 @@ fn record_completion(ctx: &mut Context<'_, '_>, run: &mut Run, request: &Request
     Ok(event_id)
 }
 
-fn eager_target(ctx: &Context<'_, '_>, request: &Request) -> Option<EagerTarget> {
+fn eager_target(ctx: &Context<'_, '_>, request: &Request, sender: Option<Worker>) -> Option<EagerTarget> {
     ctx.limits.eager_activities.then(|| EagerTarget {
         identity: request.identity.clone(),
         request_id: ctx.call_id(),
         control_queue: request.worker_control_task_queue.clone(),
+        worker: sender.filter(|_| !request.worker_instance_key.is_empty()),
         version: worker_version(ctx, request),
     })
 }
@@ -323,7 +330,7 @@ fn finish_closed(ctx: &mut Context<'_, '_>, run: Run, results: Results) -> Resul
 fn continue_run(
     ctx: &mut Context<'_, '_>,
     mut run: Run,
-    request: &Request,
+    (request, sender): (&Request, Option<Worker>),
     mut results: Results,
     reset_history_event_id: i64,
 ) -> Result<answer::Kind, Refused> {
@@ -334,7 +341,8 @@ fn continue_run(
     let inline = request.return_new_workflow_task && run.row.task.is_some() && stays_on(ctx, &run, request)?;
     if inline {
         let request_id = ctx.call_id();
-        let poller = crate::op::Poller { request_id, identity: request.identity.clone(), ..Default::default() };
+        let poller =
+            crate::op::Poller { request_id, identity: request.identity.clone(), worker: sender, ..Default::default() };
         task::start(ctx, &mut run, &poller, worker.as_ref())?;
     }
     history_limits::enforce(ctx, &mut run)?;
@@ -343,7 +351,7 @@ fn continue_run(
         return Ok(answer_of_closed());
     }
     if !results.scheduled.is_empty() {
-        let eager = eager_target(ctx, request);
+        let eager = eager_target(ctx, request, sender);
         results.dispatch(ctx, &mut run, eager.as_ref())?;
     }
     let new_task = task::started_answer(&run).filter(|_| inline).map(after_this_answer);

@@ -60,12 +60,13 @@ pub(super) fn count(found: &Attention) -> Markup {
 }
 
 /// Describes why the workflows of a group are stuck.
-pub(super) fn reason(namespace: &str, reason: &Reason) -> Markup {
+pub(crate) fn reason(namespace: &str, reason: &Reason) -> Markup {
     html! {
         @match reason {
             Reason::Quarantined => "Quarantined",
             Reason::TaskFails { workflow_type, .. } => { "The workflow task of " b { (workflow_type) } " keeps failing" }
             Reason::ActivityRetries { activity_type, .. } => { "The activity " b { (activity_type) } " keeps retrying" }
+            Reason::WorkerLost { activity_type } => { "The activity " b { (activity_type) } " has lost its worker" }
             Reason::OperationRetries { endpoint, pattern } => {
                 "A Nexus operation at " b { (endpoint) } " does not start"
                 @if pattern.is_empty() { ". No attempt has failed: it may only be waiting in a backlog or for a rate limit" }
@@ -87,7 +88,7 @@ pub(super) fn reason_of(namespace: &str, common: &Reason, run: Option<&StuckRun>
     html! { (reason(namespace, common)) @if let Some(message) = run.map(message).filter(|message| !message.0.is_empty()) { ": " span.red { (message) } } }
 }
 
-fn message(run: &StuckRun) -> Markup {
+pub(crate) fn message(run: &StuckRun) -> Markup {
     run.message.as_ref().map(|message| failure_message(message, usize::MAX)).unwrap_or_default()
 }
 
@@ -101,7 +102,9 @@ fn group(api: &Api, namespace: &str, common: &Reason, group: &Group, listed: usi
     let operations: &[_] = match common {
         Reason::ActivityRetries { .. } => &[("retry", "Retry now"), ("reset", "Reset"), ("terminate", "Terminate")],
         Reason::OperationRetries { pattern, .. } if pattern.is_empty() => &[],
-        Reason::TaskFails { .. } | Reason::OperationRetries { .. } => &[("reset", "Reset"), ("terminate", "Terminate")],
+        Reason::TaskFails { .. } | Reason::OperationRetries { .. } | Reason::WorkerLost { .. } => {
+            &[("reset", "Reset"), ("terminate", "Terminate")]
+        }
         Reason::NoWorker { .. } | Reason::Quarantined | Reason::WaitsForParent { .. } => &[("terminate", "Terminate")],
     };
     html! {
@@ -117,6 +120,7 @@ fn group(api: &Api, namespace: &str, common: &Reason, group: &Group, listed: usi
             }
             (caveat(group))
             @if let Reason::NoWorker { .. } = common { p.soft { "They go on as soon as a worker has a free slot." } }
+            @if let Reason::WorkerLost { .. } = common { p.soft { "The next attempt goes to another worker. A last attempt waits for its timeout." } }
             @if let Reason::WaitsForParent { .. } = common { p.soft { "If the parent waits for the child, neither goes on. Raise the limit, or give such children another type or key." } }
             table.list.stacked { tbody { @for run in group.runs.iter().take(listed) {
                 tr id={ "run-" (run.run_id) } {

@@ -216,9 +216,7 @@ fn section(
                 }
             }
         } }
-        @if let Some(limit) = described.effective_rate_limit { @if limit.rate_limit_source() != RateLimitSource::System {
-            p { "At most " (format!("{:.1}", limit.requests_per_second)) " tasks per second." }
-        } }
+        @if let Some(rates) = rates(described) { p { (rates) } }
         @if described.pollers.is_empty() { p.soft { "No worker has polled in the last minutes." } } @else {
             div.scroll tabindex="0" { table {
                 thead { tr { th { "Worker" } th { "Last poll" } th { "Version" } } }
@@ -232,6 +230,20 @@ fn section(
             } }
         }
     }
+}
+
+/// Names a queue's rate limits, if it has any.
+fn rates(described: &DescribeTaskQueueResponse) -> Option<String> {
+    let total = described.effective_rate_limit.filter(|limit| limit.rate_limit_source() != RateLimitSource::System);
+    let of_key = described.config.clone().and_then(|config| config.fairness_keys_rate_limit_default?.rate_limit);
+    let total = total.map(|limit| format!("{} tasks per second", limit.requests_per_second));
+    let of_key = of_key.map(|limit| format!("{} tasks per second for each fairness key", limit.requests_per_second));
+    let all = Vec::from_iter(total.into_iter().chain(of_key));
+    (!all.is_empty()).then(|| format!("Its rate limit is {}.", all.join(", and ")))
+}
+
+pub(super) async fn rates_of(api: &Api, namespace: &str, queue: &str, kind: TaskQueueType) -> Option<String> {
+    rates(&describe(api, namespace, queue, kind).await.ok()?)
 }
 
 fn stats_row(priority: &str, stats: &TaskQueueStats) -> Markup {

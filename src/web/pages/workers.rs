@@ -2,8 +2,13 @@
 
 use axum::Extension;
 use axum::extract::{Path, Query};
+use everstep_base::clock::now;
 use maud::html;
+use proto::temporal::api::enums::v1::WorkerStatus;
+use proto::temporal::api::worker::v1::WorkerHeartbeat;
 use proto::temporal::api::workflowservice::v1::ListWorkersRequest;
+use statemachine::time::{nanos_of_timestamp, nanos_or_zero};
+use statemachine::trouble::workers::report_patience;
 
 use super::error::ErrorPage;
 use super::parts::{PAGE_SIZE, PageOf, label, next_page, task_queue_link, time};
@@ -23,6 +28,9 @@ pub(crate) async fn list(
         ..Default::default()
     };
     let answer = api.list_workers(request).await?;
+    #[expect(deprecated, reason = "only the long form has the times")]
+    let heartbeats = answer.workers_info.iter().filter_map(|info| info.worker_heartbeat.as_ref());
+    let silent = Vec::from_iter(heartbeats.filter(|last| is_silent(last)).map(|last| last.worker_instance_key.clone()));
     let body = html! {
         h1 { "Workers" }
         p.soft { "Workers of older SDKs do not report. The page of a task queue has everybody who polls it." }
@@ -31,7 +39,7 @@ pub(crate) async fn list(
                 thead { tr { th { "State" } th { "Worker" } th { "Task queue" } th { "SDK" } th { "Host" } th { "Started" } } }
                 tbody { @for worker in &answer.workers {
                     tr {
-                        td { (label("blue", pascal(worker.status().as_str_name(), "WORKER_STATUS_"))) }
+                        td { @if silent.contains(&worker.worker_instance_key) { (label("red", "Silent")) } @else { (label("blue", pascal(worker.status().as_str_name(), "WORKER_STATUS_"))) } }
                         td.id { (worker.worker_identity) }
                         td { a href=(task_queue_link(&namespace, &worker.task_queue)) { (worker.task_queue) } }
                         td { (worker.sdk_name) " " (worker.sdk_version) }
@@ -44,4 +52,11 @@ pub(crate) async fn list(
         (next_page(&Tab::Workers.link(&namespace), &answer.next_page_token))
     };
     Ok(Page::of(&namespace, Tab::Workers, "Workers", body).live())
+}
+
+/// Returns whether a worker has missed its next report.
+fn is_silent(last: &WorkerHeartbeat) -> bool {
+    let patience = report_patience(nanos_or_zero(last.elapsed_since_last_heartbeat.as_ref()));
+    last.status() == WorkerStatus::Running
+        && last.heartbeat_time.is_some_and(|time| now() - nanos_of_timestamp(&time) > patience)
 }

@@ -12,6 +12,9 @@ use tonic::Status;
 use super::probe::{Probe, call};
 use crate::support::until;
 
+/// No request shows the effect of these, or only after half a minute. The cluster simulation tests them.
+pub(super) const SIMULATED: [Key; 3] = [Key::FormatSwitch, Key::DeadWorkerRetries, Key::DeadWorkerRetriesExcept];
+
 /// Returns the value to set, and a future that tells whether its effect is there.
 #[expect(clippy::too_many_lines, reason = "one case for each key")]
 pub(super) fn case(key: Key, p: &Probe) -> (&'static str, LocalBoxFuture<'_, bool>) {
@@ -213,7 +216,7 @@ pub(super) fn case(key: Key, p: &Probe) -> (&'static str, LocalBoxFuture<'_, boo
             let batch = async |id| call!(p, start_batch_operation, {"jobId": id, "reason": "r", "visibilityQuery": "TaskQueue = 'q'", "maxOperationsPerSecond": 0.01, "signalOperation": {"signal": "s"}});
             batch("a").await.is_ok() && batch("b").await.is_err()
         }),
-        FormatSwitch => unreachable!("no request shows its effect"),
+        FormatSwitch | DeadWorkerRetries | DeadWorkerRetriesExcept => unreachable!("it is among `SIMULATED`"),
         Deployments => with("1", async { refuses_worker(p, ["other", "1", "q"]).await }),
         Versions => with("1", async { refuses_worker(p, ["shop", "2", "q"]).await }),
         QueuesPerVersion => with("1", async { refuses_worker(p, ["shop", "1", "other"]).await }),

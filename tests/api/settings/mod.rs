@@ -68,7 +68,7 @@ async fn every_live_key_has_its_effect_and_only_in_its_scope() {
     OperatorServiceClient::new(channel).create_nexus_endpoint(request(&endpoint)).await.expect("an endpoint");
     let (mut changes, mut of_namespaces) = (Vec::new(), Vec::new());
     // Holding the format switch takes an upgraded cluster, so tests/formats checks it.
-    for &key in Key::ALL.iter().filter(|key| **key != Key::FormatSwitch) {
+    for &key in Key::ALL.iter().filter(|key| !effects::SIMULATED.contains(key)) {
         let (plain, changed) =
             (Probe::new(client.clone(), key.field()).await, Probe::new(client.clone(), key.name()).await);
         let value = effects::case(key, &changed).0;

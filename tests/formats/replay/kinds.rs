@@ -53,7 +53,7 @@ const ADDED: &[(&str, &[&str])] = &[
             "set_replicas",
         ],
     ),
-    ("0.5.0", &["policy"]),
+    ("0.5.0", &["policy", "concurrency.adopt", "hooks", "judge_worker", "note_wait"]),
 ];
 
 /// Kinds that no release writes to a log.

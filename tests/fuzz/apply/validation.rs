@@ -167,7 +167,9 @@ pub fn check(kind: &mut Kind, world: &World) -> Checked {
         | Kind::AckOutbox(_) => require(false),
         // These would make the shard refuse all later ops. `tests/sim` covers them.
         Kind::Standby(_) | Kind::SealShard(_) | Kind::AssignSlots(_) | Kind::RetireShard(_) => require(false),
-        Kind::Concurrency(_) | Kind::Archive(_) => require(false),
+        Kind::Concurrency(_) | Kind::Archive(_) | Kind::JudgeWorker(_) | Kind::NoteWait(_) | Kind::Hooks(_) => {
+            require(false)
+        }
         // Only the nodes themselves propose these.
         Kind::PutSettings(_) | Kind::CopyLimits(_) | Kind::SetReplicas(_) | Kind::ChangeShards(_) => require(false),
         // The state machine itself writes these messages to the outbox.

@@ -54,6 +54,7 @@ pub fn check(world: &mut World, shard: usize, proposal: &Proposal, first: &Outco
         Some(
             Kind::UnqueueTask(_)
                 | Kind::ReturnTask(_)
+                | Kind::JudgeWorker(_)
                 | Kind::ChangeRetention(_)
                 | Kind::PlaceShard(_)
                 | Kind::DeleteWorkflow(_)

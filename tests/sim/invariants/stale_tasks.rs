@@ -17,7 +17,7 @@ pub fn check(held: &Held, superseded: bool, answer: &Answer) -> Checked {
     })
 }
 
-/// Returns true if, according to the rows, exactly this attempt is running.
+/// Returns true if, according to the rows, exactly this attempt is running, or was given up while its activity goes on.
 pub fn before(world: &World, held: &Held) -> bool {
     let task = &held.task;
     let shard = world.shard_of(&task.namespace_id, &task.workflow_id);
@@ -25,7 +25,8 @@ pub fn before(world: &World, held: &Held) -> bool {
     let kv = &world.shards[shard].kv;
     if task.standalone {
         let is_open = tables::standalone(kv, key).ok().flatten().is_some_and(|row| row.close_time == 0);
-        return is_open && tables::activity(kv, key, 0).ok().flatten().is_some_and(|activity| runs(&activity, task));
+        return is_open
+            && tables::activity(kv, key, 0).ok().flatten().is_some_and(|activity| runs(world, &activity, task));
     }
     let run = tables::run(kv, key).ok().flatten().filter(|run| run.close_time == 0);
     let Some(run) = run else { return false };
@@ -33,11 +34,12 @@ pub fn before(world: &World, held: &Held) -> bool {
         return run.task.is_some_and(|running| running.started_event_id != 0 && running.stamp == task.stamp);
     }
     let activity = tables::activity(kv, key, task.scheduled_event_id).ok().flatten();
-    activity.is_some_and(|activity| runs(&activity, task))
+    activity.is_some_and(|activity| runs(world, &activity, task))
 }
 
-fn runs(activity: &statemachine::state::Activity, task: &TaskRef) -> bool {
-    activity.attempt == task.attempt && activity.started_time != 0 && activity.started_time == task.started_time
+fn runs(world: &World, activity: &statemachine::state::Activity, task: &TaskRef) -> bool {
+    world.workers.is_given_up(task)
+        || activity.attempt == task.attempt && activity.started_time != 0 && activity.started_time == task.started_time
 }
 
 /// Checks the response for a task that was already answered. `ran` is the result of [`before`].

@@ -28,6 +28,7 @@ pub mod standby;
 pub mod sweeps;
 pub mod tasks;
 pub mod time;
+pub mod troubles;
 pub mod updates;
 pub mod wind_down;
 
@@ -110,6 +111,9 @@ kinds! {
     FailTask 6 Faults => tasks::fail,
     LoseTask 2 Faults => tasks::lose,
     ReturnTask 2 Faults => tasks::give_back,
+    JudgeWorker 5 Faults since Troubles => troubles::judge,
+    NoteWait 2 Upkeep since Troubles => troubles::note_wait,
+    UseHooks 2 Upkeep since Troubles => troubles::use_hooks,
     Unqueue 2 Faults => tasks::unqueue,
     ResetSticky 2 Clients => tasks::reset_sticky,
     PollActivity 28 Vital => activities::poll,

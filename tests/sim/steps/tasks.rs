@@ -13,7 +13,7 @@ use statemachine::op::{self, Answer, Poller, ReturnTask, StartTask, TaskRef, Unq
 use statemachine::tables::{self, RunKey};
 use statemachine::time::{MILLISECOND, SECOND};
 
-use super::{clients, commands};
+use super::{clients, commands, troubles};
 use crate::invariants::stale_tasks;
 use crate::known_faults::KnownFault;
 use crate::values::Draw;
@@ -42,7 +42,8 @@ pub fn poll_queue(world: &mut World, random: &mut Random, task_type: TaskType) -
     let draw = &mut Draw::new(world, random, &namespace, &task.workflow_id);
     let (request_id, identity) = (world.fresh("poll"), draw.identity());
     let deployment = versions::options(versions::of_worker(world, random, &task)?);
-    let poller = Poller { identity, request_id, deployment, ..Default::default() };
+    let poller =
+        Poller { identity, request_id, deployment, worker: troubles::worker(world, random), ..Default::default() };
     let lost = !world.winding_down && random.percent(world.settings.lost_polls);
     let kept = random.percent(5);
     let marked = super::concurrency::with_epoch(&world.shards[shard].kv, task_type, task.clone())?;
@@ -121,6 +122,7 @@ pub fn answer_task(
         other_namespaces: world.namespaces.used.iter().filter(|other| other.name != own.name).cloned().collect(),
         namespace: Some(own),
         nexus_endpoints: statemachine::testing::nexus::endpoints(),
+        worker: troubles::worker(world, random),
         bad_binary: !world.winding_down && random.percent(1),
     });
     let lost = !world.winding_down && random.percent(world.settings.lost_polls);

@@ -14,7 +14,7 @@ use statemachine::{Rule, TaskType};
 
 use super::{
     activities, archive, batches, callbacks, clients, commands, delivery, deployments, failures, formats, nexus,
-    operations, operators, schedules, standalone, sweeps, tasks,
+    operations, operators, schedules, standalone, sweeps, tasks, troubles,
 };
 use crate::settings::with_full_budget;
 use crate::targets::Target;
@@ -71,6 +71,7 @@ pub fn carry_out(world: &mut World, random: &mut Random) -> Checked {
     invariants::check_all(world, random)?;
     for shard in world.data_shards() {
         deployments::replace_copies(world, random, shard, &[])?;
+        until_done(|| troubles::settle(world, random, shard))?;
         if !deletes_namespaces {
             until_done(|| archive::prune(world, random, shard))?;
         }

@@ -354,6 +354,11 @@ fn settings_reach_every_shard_during_faults() {
 }
 
 #[test]
+fn only_a_dead_worker_loses_its_activity() {
+    passes(&["6000000"], "dead workers");
+}
+
+#[test]
 fn concurrency_limits_hold_during_faults() {
     passes(&["3000001"], "held places");
 }

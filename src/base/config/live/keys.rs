@@ -10,6 +10,7 @@ use toml::{Table, Value};
 use crate::config::{Config, document, duration, file};
 
 const VALUE_BYTES_MAX: usize = 64;
+const NAMES_BYTES_MAX: usize = 500;
 const RUN_GAP_MAX: std::time::Duration = std::time::Duration::from_secs(3600);
 
 /// The narrowest scope for which a key can be set.
@@ -106,6 +107,8 @@ keys! {
     CrossNamespaceCommands = features.cross_namespace_commands, Namespace;
     EndPollsOnShutdown = features.end_polls_on_shutdown, Namespace;
     WorkerHeartbeats = features.worker_heartbeats, Namespace;
+    DeadWorkerRetries = features.dead_worker_retries, Namespace;
+    DeadWorkerRetriesExcept = features.dead_worker_retries_except, Namespace;
     WorkerCommands = features.worker_commands, Cluster;
     SignalRequestIds = features.signal_request_ids, Namespace;
     RawHistory = features.raw_history, Namespace;
@@ -167,10 +170,13 @@ impl Key {
     /// Sets the key from a value as in the file, with or without quotes. An error names the key, and changes nothing.
     pub fn set(self, config: &mut Config, text: &str) -> Result<(), String> {
         let (name, text) = (self.name(), text.trim());
-        if text.len() > VALUE_BYTES_MAX {
-            return Err(format!("{name}: a value has at most {VALUE_BYTES_MAX} bytes"));
+        let has_names = self == Self::DeadWorkerRetriesExcept;
+        let bytes_max = if has_names { NAMES_BYTES_MAX } else { VALUE_BYTES_MAX };
+        if text.len() > bytes_max {
+            return Err(format!("{name}: a value has at most {bytes_max} bytes"));
         }
-        let value = text.parse().unwrap_or_else(|_| Value::String(text.into()));
+        let value = text.parse().ok().filter(|value: &Value| !has_names || value.is_str());
+        let value = value.unwrap_or_else(|| Value::String(text.into()));
         if self.value(config).is_integer() && !self.is_size() && value.as_integer().is_none_or(i64::is_negative) {
             return Err(format!("{name}: {text:?} is not a whole number without a unit, 0 or more"));
         }

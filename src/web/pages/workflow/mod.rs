@@ -40,6 +40,7 @@ pub(crate) use self::queries::{ask, metadata, page as queries_page};
 pub(crate) use self::reset::form as reset_form;
 pub(crate) use self::state::state;
 pub(crate) use self::timeline::page as timeline;
+pub(crate) use self::waiting::explain;
 use super::chain::{self, Latest};
 use super::error::ErrorPage;
 use super::parts::{copyable, heading, status_label, workflow_link};

@@ -18,7 +18,7 @@ use crate::pages::{payloads, quarantine};
 use crate::{User, format};
 
 /// The overview's timeline is drawn from the last `LATEST` events, and the last `LATEST_LISTED` events are listed.
-const LATEST: i64 = 400;
+pub(super) const LATEST: i64 = 400;
 /// If those are nearly all messages, as when an agent streams its answer, steps are looked for in this many events.
 const SEARCHED: i64 = 5000;
 const LATEST_LISTED: usize = 6;
@@ -40,19 +40,16 @@ pub(crate) async fn page(Extension(api): User, Path(run): Path<Run>) -> Result<P
         );
     }
     let callers = first.first().map(callers).unwrap_or_default();
-    let started = match first.into_iter().next().and_then(|event| event.attributes) {
-        Some(Attributes::WorkflowExecutionStartedEventAttributes(started)) => started,
-        _ => Box::default(),
-    };
+    let started = started(first);
     let (state, relations) = tokio::join!(
-        waiting::state(&api, &run, &described, &pending, &started, &latest),
+        waiting::sentences(&api, &run, &described, &pending, &started, &latest),
         relations::show(&api, &run, info)
     );
     let metadata = described.rest.execution_config.as_ref().and_then(|config| config.user_metadata.as_ref());
     let about = metadata.and_then(|metadata| metadata.details.as_ref());
     let body = html! {
         (quarantined)
-        (state)
+        (waiting::state(&state))
         (activities::pending(&api, &run, &described))
         @if about.is_some() { section #about { h2 { "About this workflow" } div.markdown { (payloads::details(about)) } } }
         // JavaScript queries a worker for the workflow's current details and puts them here.
@@ -77,6 +74,13 @@ pub(crate) async fn page(Extension(api): User, Path(run): Path<Run>) -> Result<P
         }
     };
     Ok(run.page(&api, &described, View::Overview, body).live())
+}
+
+pub(super) fn started(first: Vec<HistoryEvent>) -> Box<WorkflowExecutionStartedEventAttributes> {
+    match first.into_iter().next().and_then(|event| event.attributes) {
+        Some(Attributes::WorkflowExecutionStartedEventAttributes(started)) => started,
+        _ => Box::default(),
+    }
 }
 
 /// Shows a closed run's result, failure or cancellation details.

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use everstep_reads::history::LOCAL_ACTIVITY;
 use prost_types::Timestamp;
 use proto::Message;
 use proto::temporal::api::common::v1::link::Variant;
@@ -20,8 +21,6 @@ use serde_json::Value;
 
 use crate::decode;
 
-/// Marker names of local activities: in the SDKs built on Temporal's Rust SDK Core, and in the Go and Java SDKs.
-const LOCAL_ACTIVITY: [&str; 2] = ["core_local_activity", "LocalActivity"];
 const UNFOLDED_MAX: usize = 5;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

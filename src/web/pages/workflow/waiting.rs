@@ -4,16 +4,21 @@ use everstep_base::clock::now;
 use everstep_reads::pending::Pending;
 use maud::{Markup, html};
 use prost_types::Timestamp;
+use proto::everstep::trouble::v1::DescribeTroubleRequest;
 use proto::temporal::api::enums::v1::{
     PendingActivityState, PendingWorkflowTaskState, TaskQueueType, WorkflowExecutionStatus as Status,
 };
 use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::history::v1::{HistoryEvent, WorkflowExecutionStartedEventAttributes};
-use proto::temporal::api::workflow::v1::{PendingActivityInfo, PendingNexusOperationInfo, PendingWorkflowTaskInfo};
+use proto::temporal::api::workflow::v1::{
+    PendingActivityInfo, PendingNexusOperationInfo, PendingWorkflowTaskInfo, WorkflowExecutionInfo,
+};
 use statemachine::concurrency::{ACTIVITIES, HeldPlace};
 use statemachine::deployment::{Version, version};
+use statemachine::quarantine::SubjectKind;
 use statemachine::time::{nanos_of_timestamp, timestamp};
 
+use super::overview::{LATEST, started};
 use super::steps::{Kind, Outcome, steps};
 use super::{Described, Run, activities};
 use crate::api::Api;
@@ -21,7 +26,8 @@ use crate::format::counted;
 use crate::pages::concurrency::full_limit;
 use crate::pages::parts::{status_name, task_queue_link, time_after, workflow_link};
 use crate::pages::payloads::cause;
-use crate::pages::task_queues::{QueueOfVersion, Workers, workers};
+use crate::pages::quarantine;
+use crate::pages::task_queues::{QueueOfVersion, Workers, rates_of, workers};
 
 /// Number of pending activities, children or timers that are described individually. Beyond that, only their total is
 /// shown.
@@ -30,16 +36,41 @@ const NAMED: usize = 3;
 /// A sentence about a run's state, and whether it reports a problem.
 type Sentence = (Markup, bool);
 
-/// Renders the box that explains a run's state. `started` is the history's first event, and `latest` has its last
-/// events.
-pub(super) async fn state(
+/// Explains a run's state for a terminal.
+pub(crate) async fn explain(
+    api: &Api,
+    request: DescribeTroubleRequest,
+) -> Result<(WorkflowExecutionInfo, Vec<Sentence>), tonic::Status> {
+    let mut run = Run { namespace: request.namespace, id: request.workflow_id, run: request.run_id };
+    let described = run.describe(api).await?;
+    run.run = described.info.execution.clone().unwrap_or_default().run_id;
+    let last = described.info.history_length;
+    let (pending, first, latest, quarantined) = tokio::try_join!(
+        api.pending(run.describe_request()),
+        run.events(api, 1..=1),
+        run.events(api, last - LATEST + 1..=last),
+        quarantine::note(api, SubjectKind::Workflow, &run.namespace, &run.id)
+    )?;
+    let mut all = Vec::from_iter((!quarantined.0.is_empty()).then_some((quarantined, true)));
+    all.extend(sentences(api, &run, &described, &pending, &started(first), &latest).await);
+    Ok((described.info, all))
+}
+
+/// Renders the box that explains a run's state.
+pub(super) fn state(sentences: &[Sentence]) -> Markup {
+    let is_trouble = sentences.iter().any(|(_, is_trouble)| *is_trouble);
+    html! { section #state.waits.trouble[is_trouble] aria-label="State" { @for (sentence, _) in sentences { p { (sentence) } } } }
+}
+
+/// `started` is the history's first event, and `latest` has its last events.
+pub(super) async fn sentences(
     api: &Api,
     run: &Run,
     described: &Described,
     pending: &Pending,
     started: &WorkflowExecutionStartedEventAttributes,
     latest: &[HistoryEvent],
-) -> Markup {
+) -> Vec<Sentence> {
     let mut sentences = match described.is_open() {
         true => waits_for(api, run, described, pending, latest).await,
         false => vec![(ended(run, described, latest.last()), described.info.status() == Status::Failed)],
@@ -57,8 +88,7 @@ pub(super) async fn state(
             false,
         ));
     }
-    let is_trouble = sentences.iter().any(|(_, is_trouble)| *is_trouble);
-    html! { section #state.waits.trouble[is_trouble] aria-label="State" { @for (sentence, _) in &sentences { p { (sentence) } } } }
+    sentences
 }
 
 async fn waits_for(
@@ -82,9 +112,7 @@ async fn waits_for(
     }
     let (activities, children) = (activities::by_trouble(described), &described.rest.pending_children);
     for activity in activities.iter().take(NAMED) {
-        sentences.push(
-            pending_activity(api, run, described, activity, pending.activity_versions.get(&activity.activity_id)).await,
-        );
+        sentences.push(pending_activity(api, run, described, activity, pending).await);
     }
     for child in children.iter().take(NAMED) {
         let link =
@@ -211,11 +239,18 @@ async fn pending_activity(
     run: &Run,
     described: &Described,
     activity: &PendingActivityInfo,
-    version: Option<&Version>,
+    pending: &Pending,
 ) -> Sentence {
+    let version = pending.activity_versions.get(&activity.activity_id);
     let it = html! { "The activity " b { (activity.activity_type.as_ref().map_or("", |kind| &kind.name)) } " (id " (activity.activity_id) ")" };
     let (sentence, is_trouble) = if activity.paused {
         (html! { (it) " is paused." }, false)
+    } else if pending.lost_activities.contains(&activity.activity_id) {
+        let worker = &activity.last_worker_identity;
+        (
+            html! { (it) " " b.red { "has lost its worker" } " " (worker) ". No attempt may follow, so it waits for its timeout." },
+            true,
+        )
     } else if activity.state() == PendingActivityState::CancelRequested {
         (html! { (it) " is asked to stop, which it learns with its next heartbeat." }, false)
     } else if activity.state() == PendingActivityState::Started {
@@ -258,6 +293,14 @@ async fn for_worker(
 ) -> Sentence {
     let link = html! { a href=(task_queue_link(&run.namespace, queue)) { (queue) } (for_version(version)) };
     let found = workers(api, &run.namespace, (queue, kind, version)).await;
+    if found.as_ref().is_some_and(|found| found.recent > 0)
+        && let Some(rates) = rates_of(api, &run.namespace, queue, kind).await
+    {
+        return (
+            html! { (task) " has been waiting " (time_after("since", since)) " in the task queue " (link) ". " (rates) },
+            false,
+        );
+    }
     let sentence = html! {
         (task) " has been waiting for a worker " (time_after("since", since))
         @match &found {

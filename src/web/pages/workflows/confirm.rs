@@ -29,7 +29,7 @@ const NAMED_MAX: usize = 5;
 const FIXED_MAX: usize = 1000;
 const ALL_HAVE_LATER_RUNS: &str = "Nothing was reset: each of these workflows has a later run.";
 const RESET_TARGETS: [(&str, &str); 3] = [
-    ("failed", "The step that made the run fail, or else the last workflow task"),
+    ("failed", "The failed step of a failed run, or else the last workflow task"),
     ("last", "The last workflow task"),
     ("first", "The beginning"),
 ];

@@ -3,6 +3,7 @@
 mod archive;
 mod claims;
 mod concurrency;
+mod dead_workers;
 mod exports;
 mod failover;
 mod growth;
@@ -35,8 +36,13 @@ const FIRST_OF_CONCURRENCY: u64 = 3_000_000;
 const FIRST_OF_ARCHIVE: u64 = 4_000_000;
 /// The seeds from this one on have an operator's ordinary days.
 const FIRST_OF_ORDINARY_DAYS: u64 = 5_000_000;
+/// The seeds from this one on have dead workers and hooks.
+const FIRST_OF_TROUBLE: u64 = 6_000_000;
 
 pub async fn of_seed(seed: u64) {
+    if seed >= FIRST_OF_TROUBLE {
+        return dead_workers::under_faults(seed.is_multiple_of(5)).await;
+    }
     if seed >= FIRST_OF_ORDINARY_DAYS {
         return of_ordinary_days(seed).await;
     }
