@@ -23,6 +23,14 @@ die() {
   exit 1
 }
 
+# A command that ends a script may have said nothing.
+set -o errtrace
+say_why() {
+  local code=$?
+  [ "$BASH_SUBSHELL" != 0 ] || [[ $- != *e* ]] || say "error: ${BASH_SOURCE[1]#"$ROOT"/}:${BASH_LINENO[0]}: \`$1\` has ended with $code" >&2
+}
+trap 'say_why "$BASH_COMMAND"' ERR
+
 # Scripts change their folder, so a binary that the user has named needs its whole path.
 if [ -n "${EVERSTEP:-}" ]; then
   command -v "$EVERSTEP" >/dev/null || die "EVERSTEP names no program: $EVERSTEP"

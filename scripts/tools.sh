@@ -14,7 +14,7 @@ declare -A CONDA_PACKAGES=(
 declare -A DEBIAN_PACKAGES=(
   [cluster]="ps:procps"
   [jepsen]="ps:procps"
-  [deploy]="skopeo:skopeo umoci:umoci openssl:openssl systemd-analyze:systemd"
+  [deploy]="dpkg-shlibdeps:dpkg-dev patchelf:patchelf skopeo:skopeo umoci:umoci openssl:openssl systemd-analyze:systemd"
   [manual]="curl:curl jq:jq ip:iproute2"
   [pages]="nginx:nginx-light"
 )

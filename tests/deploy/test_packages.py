@@ -1,4 +1,4 @@
-"""The image, the wheel, the compose file, the systemd unit and the monitoring files."""
+"""The Debian package, the image, the wheel, the compose file, the systemd unit and the monitoring files."""
 
 import configparser
 import json
@@ -26,6 +26,23 @@ def service():
     return unit["Service"]
 
 
+def version_with_system_libraries(program):
+    """Runs a program with the distribution's libraries alone, not with those of this machine's compiler."""
+    loader = run("patchelf", "--print-interpreter", program).strip()
+    assert run("patchelf", "--print-rpath", program).strip() == ""
+    return run(loader, "--inhibit-cache", program, "version", env={})
+
+
+def test_the_debian_package_starts_with_its_dependencies(tmp_path):
+    environment = os.environ | {"EVERSTEP_PACKAGES": str(tmp_path), "DPKG_DEB_COMPRESSOR_TYPE": "none"}
+    run(ROOT / "scripts/package", "deb", env=environment)
+    (package,) = tmp_path.glob(f"everstep_{VERSION}_*.deb")
+    depends = run("dpkg-deb", "--field", package, "Depends").split(", ")
+    assert {name.split()[0] for name in depends} == {"libc6", "libgcc-s1", "passwd"}
+    run("dpkg-deb", "--extract", package, tmp_path / "root")
+    assert version_with_system_libraries(tmp_path / "root/usr/bin/everstep") == run(EVERSTEP, "version")
+
+
 def test_the_image_has_its_name_for_both_stores_of_docker(tmp_path):
     run(ROOT / "scripts/package", "image", env=os.environ | {"EVERSTEP_PACKAGES": str(tmp_path)})
     archive = tmp_path / f"everstep-{VERSION}-image.tar"
@@ -45,7 +62,7 @@ def test_the_wheel_serves_the_test_environment_of_the_manual(tmp_path):
     (packages,) = tmp_path.glob("env/lib/*/site-packages")
     (scratch := tmp_path / "scratch").mkdir()
     options = {"cwd": tmp_path, "env": os.environ | {"PYTHONPATH": str(packages), "TMPDIR": str(scratch)}}
-    assert run(tmp_path / "env/bin/everstep", "version") == run(EVERSTEP, "version")
+    assert version_with_system_libraries(tmp_path / "env/bin/everstep") == run(EVERSTEP, "version")
     assert run(sys.executable, "-m", "everstep", "version", **options) == run(EVERSTEP, "version")
     (example,) = re.findall(r"```python\n(.*?)```", (ROOT / "docs/development.md").read_text(), re.DOTALL)
     (tmp_path / "test_greeting.py").write_text(example)

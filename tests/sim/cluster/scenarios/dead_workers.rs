@@ -17,6 +17,7 @@ use tokio::time::sleep;
 use tonic::{Code, Status};
 
 use super::growth::come_to_rest;
+use super::settings;
 use crate::faults::{self, Fault};
 use crate::load;
 use crate::operator::{bring_up, channel, eventually, seconds, within};
@@ -178,13 +179,33 @@ pub async fn under_faults(is_outage: bool) {
     faults::heal();
     come_to_rest(&site).await;
     ends.await.expect("it does not panic");
+    lose_a_worker(&site, &activities, &workers, &taken).await;
+}
 
+/// Requires that its activity, and no other, goes to a new worker, unless a setting forbids that.
+async fn lose_a_worker(site: &Site, activities: &[String], workers: &[JoinHandle<()>], taken: &Taken) {
     let (dead, node) = (world::random(|random| random.below(workers.len() as u64)) as usize, pick(&site.nodes));
     require(attempt_of(node, &activities[dead]).await == 1, "safety", || "a live worker was presumed dead".into());
     // A restarted node must have heard that the worker reports.
     seconds(2 * REPORT_SECONDS).await;
+    let exemption = pick(&[
+        None,
+        Some(("features.dead_worker_retries", "false", "true")),
+        Some(("features.dead_worker_retries_except", "other, QUEUE", "other")),
+    ]);
+    let set = async |key, value: &str| {
+        until_ok(async || settings::change(node, NAMESPACE, key, value.replace("QUEUE", &activities[dead])).await).await
+    };
+    if let Some((key, exempt, _)) = exemption {
+        set(key, exempt).await;
+    }
     workers[dead].abort();
     start_worker("second".into(), activities[dead].clone(), site.nodes.clone(), taken.clone());
+    if let Some((key, _, usual)) = exemption {
+        seconds(VERDICT_SECONDS).await;
+        require(attempt_of(node, &activities[dead]).await == 1, "safety", || format!("{key} has no effect"));
+        set(key, usual).await;
+    }
     let is_retried = async || {
         (taken.borrow()[&activities[dead]].len() == 2).then_some(()).ok_or("the dead worker keeps its activity".into())
     };

@@ -18,8 +18,8 @@ use crate::{checks, faults};
 const KEY: &str = "defaults.workflow_task_timeout";
 
 /// Returns whether the cluster says that the change has arrived everywhere.
-async fn change(node: u64, namespace: &str, value: String) -> Result<bool, Status> {
-    let changes = vec![SettingChange { namespace: namespace.into(), key: KEY.into(), value: Some(value) }];
+pub(super) async fn change(node: u64, namespace: &str, key: &str, value: String) -> Result<bool, Status> {
+    let changes = vec![SettingChange { namespace: namespace.into(), key: key.into(), value: Some(value) }];
     let version =
         within(20, admin(node).plan_settings(PlanSettingsRequest { changes: changes.clone() })).await?.version;
     let request = ChangeSettingsRequest { changes, version, identity: "operator".into() };
@@ -65,7 +65,7 @@ pub async fn under_faults() {
         }
         let operator = async {
             tokio::time::sleep(world::up_to(3000)).await;
-            if change(pick(&site.nodes), namespace, value.into()).await.unwrap_or_default() {
+            if change(pick(&site.nodes), namespace, KEY, value.into()).await.unwrap_or_default() {
                 world::count("changes of settings");
                 new_workflows_have(&site, value).await;
             }
