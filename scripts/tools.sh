@@ -12,6 +12,7 @@ declare -A CONDA_PACKAGES=(
 
 # Debian's packages, by step, as PROGRAM:PACKAGE. They are installed on the machine if the program is missing.
 declare -A DEBIAN_PACKAGES=(
+  [units]="ps:procps"
   [cluster]="ps:procps"
   [jepsen]="ps:procps"
   [deploy]="dpkg-shlibdeps:dpkg-dev patchelf:patchelf skopeo:skopeo umoci:umoci openssl:openssl systemd-analyze:systemd"

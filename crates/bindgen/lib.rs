@@ -52,6 +52,12 @@ impl Builder {
                 "crates/bindgen has bindings for librocksdb-sys {SYS_VERSION}, not for {package} {version}"
             ));
         }
+        if variable("TARGET").contains("apple") {
+            // Without this, RocksDB calls `fsync`, which on macOS leaves the data in the disk's cache. The build script compiles
+            // RocksDB next, and `cargo install` offers no other place for a flag.
+            // SAFETY: the build script has started no thread yet.
+            unsafe { std::env::set_var("CXXFLAGS", variable("CXXFLAGS") + " -DHAVE_FULLFSYNC") };
+        }
         Ok(Bindings)
     }
 }

@@ -17,7 +17,7 @@ use statemachine::access::RECOVERED;
 use statemachine::op::op::Kind;
 use statemachine::settings::{PolicyOp, PutPolicy, policy_op};
 use statemachine::standby::{self, Begin, Primary};
-use statemachine::system::policy::STORAGES;
+use statemachine::system::policy::{STORAGES, Sections};
 use statemachine::{Format, op, state, tables};
 
 use super::catalog::only_one;
@@ -70,6 +70,8 @@ pub struct Restored {
     pub later_exports: LaterExports,
     /// The names of the API keys that were revoked after the moment, and stay so.
     pub revoked_keys: Vec<String>,
+    /// The original's `[backup]` and `[archive]`, if the configuration lacks them.
+    pub lacking_storages: Sections,
 }
 
 /// Restores a cluster. `config` describes the node that will run with the data, and the other members.
@@ -116,7 +118,7 @@ pub async fn restore(storage: &Storage, options: RestoreOptions<'_>, config: &Co
     }
     let node = blocking::in_place(|| StoppedNode::open(&directory.path(), config.node_id, StorageConfig::default()))?;
     let layout = layout(storage, &cluster, moment, options, config)?;
-    let (mut later_exports, mut revoked_keys) = Default::default();
+    let (mut later_exports, mut revoked_keys, mut lacking_storages) = Default::default();
     for shard in cluster.shards_at(moment).into_iter().filter(|shard| *shard == 0 || !options.spread) {
         let mut replica =
             restore_shard(storage, &mut cluster, (shard, moment), options.standby, &node, &mut damaged).await?;
@@ -124,7 +126,9 @@ pub async fn restore(storage: &Storage, options: RestoreOptions<'_>, config: &Co
             let restored = (&cluster, moment);
             (later_exports, revoked_keys) =
                 follow_later_log(storage, restored, options, &mut replica, &directory).await?;
-            let ops = [new_cluster(config, &uuid, options.frozen, &layout), first_policy(config, options, &replica)?];
+            let policy;
+            (policy, lacking_storages) = first_policy(config, options, &replica)?;
+            let ops = [new_cluster(config, &uuid, options.frozen, &layout), policy];
             blocking::in_place(|| ops.into_iter().try_for_each(|op| replica.apply_last(command(op, moment))))?;
         }
         blocking::in_place(|| replica.finish())?;
@@ -156,6 +160,7 @@ pub async fn restore(storage: &Storage, options: RestoreOptions<'_>, config: &Co
         recorded,
         later_exports,
         revoked_keys,
+        lacking_storages,
     })
 }
 
@@ -180,17 +185,24 @@ async fn follow_later_log(
     Ok((if options.frozen { LaterExports::default() } else { later.seal(moment, system)? }, revoked))
 }
 
-/// Returns the op that gives the new cluster the sections of the configuration. Its storages are only those that the file names, but
-/// a cluster that accepts writes keeps the original's authentication unless the file has its own.
-fn first_policy(config: &Config, options: RestoreOptions<'_>, system: &Rebuild) -> anyhow::Result<Kind> {
-    let original = tables::cluster(&system.rows())?.and_then(|cluster| cluster.policy).unwrap_or_default().sections;
-    let mut sections = config.policy();
-    if !options.frozen && !sections.contains_key("auth") {
-        for (name, text) in original.into_iter().filter(|(name, _)| !STORAGES.contains(&name.as_str())) {
-            sections.entry(name).or_insert(text);
+/// Returns the op that gives the new cluster the sections of the configuration, and the original's storages that it lacks. Its storages
+/// are only those that the file names, but a cluster that accepts writes keeps the original's authentication unless the file has its own.
+fn first_policy(config: &Config, options: RestoreOptions<'_>, system: &Rebuild) -> anyhow::Result<(Kind, Sections)> {
+    let original = tables::cluster(&system.rows())?.and_then(|cluster| cluster.policy).unwrap_or_default();
+    let (mut sections, mut lacking) = (config.policy(), Sections::new());
+    let keeps_auth = !options.frozen && !sections.contains_key("auth");
+    for (name, text) in original.sections {
+        // A file from before a command does not undo it.
+        let is_unchanged = |own: &String| original.files.values().any(|file| file.sections.get(&name) == Some(own));
+        match sections.get(&name).filter(|own| !own.is_empty()) {
+            Some(own) if is_unchanged(own) => drop(sections.insert(name, text)),
+            Some(_) => {}
+            None if STORAGES.contains(&name.as_str()) => drop(lacking.insert(name, text)),
+            None if keeps_auth => drop(sections.entry(name).or_insert(text)),
+            None => {}
         }
     }
-    Ok(Kind::Policy(PolicyOp { kind: Some(policy_op::Kind::Put(PutPolicy { replaces: 0, sections })) }))
+    Ok((Kind::Policy(PolicyOp { kind: Some(policy_op::Kind::Put(PutPolicy { replaces: 0, sections })) }), lacking))
 }
 
 fn refuse_successor(successor: Option<String>) -> anyhow::Result<()> {

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
 
+use crate::platform::time_asleep;
 use crate::{quorum, simulation};
 
 /// The target of this file's log lines, as log filters name it.
@@ -110,20 +111,6 @@ fn moment() -> Instant {
 /// Like `moment`, on the runtime's clock, for leases, which a suspend must not lengthen. No timer may wait for such a time.
 pub fn lease_time() -> tokio::time::Instant {
     tokio::time::Instant::now() + simulation::current().map_or_else(time_asleep, |_| Duration::ZERO)
-}
-
-#[cfg(target_os = "linux")]
-fn time_asleep() -> Duration {
-    use rustix::time::{ClockId, clock_gettime};
-    let read = |clock| Duration::try_from(clock_gettime(clock)).unwrap_or_default();
-    let awake = read(ClockId::Monotonic);
-    read(ClockId::Boottime).saturating_sub(awake)
-}
-
-/// Outside Linux, a suspend looks like a wall clock jump, and is followed like any other lasting jump.
-#[cfg(not(target_os = "linux"))]
-fn time_asleep() -> Duration {
-    Duration::ZERO
 }
 
 /// Returns the current time for a shard that this node leads, which is never behind the time `known` from its log

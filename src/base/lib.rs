@@ -15,6 +15,7 @@ pub mod nexus;
 pub mod output;
 pub mod panics;
 pub mod periodic;
+pub mod platform;
 pub mod proto_json;
 pub mod quorum;
 pub mod rate_limit;

@@ -8,7 +8,7 @@
 //!
 //! A workflow counts as completed once its client has the result. With `--style raw` no client waits for results, and a
 //! workflow counts once the server has acknowledged its last workflow task. The load uses only the server's public API.
-//! To report the server's cost, the benchmark also reads /proc, data directories and metrics, if `--pid`, `--data-dir`
+//! To report the server's cost, the benchmark also reads processes, data directories and metrics, if `--pid`, `--data-dir`
 //! and `--metrics` name them.
 
 mod batch;
@@ -18,7 +18,7 @@ mod histories;
 mod html;
 mod load;
 pub mod options;
-pub mod process;
+mod process;
 mod recorder;
 pub mod report;
 pub mod scenario;

@@ -1,4 +1,4 @@
-//! Measures the servers' resource usage: CPU, memory and disk writes from /proc, disk space from their data
+//! Measures the servers' resource usage: CPU, memory and disk writes from the system, disk space from their data
 //! directories, and fsyncs from their metrics.
 
 use std::io::{Read, Write};
@@ -7,12 +7,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context;
+use everstep_base::platform;
 
 use super::options::Options;
 
-/// Unit of the CPU times in /proc/PID/stat. It is 100 on all common Linux systems.
-const TICKS_PER_SECOND: f64 = 100.0;
-const PAGE: u64 = 4096;
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, Default)]
@@ -50,14 +48,10 @@ impl Usage {
     }
 
     fn add(&mut self, pid: u32) -> anyhow::Result<()> {
-        self.cpu += cpu(pid)?;
-        let statm = fs_err::read_to_string(format!("/proc/{pid}/statm"))?;
-        let pages: u64 = statm.split_whitespace().nth(1).and_then(|pages| pages.parse().ok()).unwrap_or_default();
-        self.memory_bytes += pages * PAGE;
-        // Only the process's owner can read /proc/PID/io. For other users, the written bytes count as 0.
-        let io = fs_err::read_to_string(format!("/proc/{pid}/io")).unwrap_or_default();
-        let written = io.lines().find_map(|line| line.strip_prefix("write_bytes: ")?.parse::<u64>().ok());
-        self.written_bytes += written.unwrap_or_default();
+        let usage = platform::usage(pid)?;
+        self.cpu += usage.cpu;
+        self.memory_bytes += usage.resident_bytes;
+        self.written_bytes += usage.written_bytes.unwrap_or_default();
         Ok(())
     }
 
@@ -85,15 +79,6 @@ impl Usage {
     pub(super) fn disk_is_known(&self) -> bool {
         self.disk_known
     }
-}
-
-/// Returns the CPU time of a process since its start, over all threads.
-pub fn cpu(pid: u32) -> anyhow::Result<Duration> {
-    let stat = fs_err::read_to_string(format!("/proc/{pid}/stat"))?;
-    let after_name = stat.rsplit_once(')').map(|(_, rest)| rest).unwrap_or_default();
-    let fields: Vec<&str> = after_name.split_whitespace().collect();
-    let ticks: u64 = [11, 12].iter().filter_map(|&at| fields.get(at)?.parse::<u64>().ok()).sum();
-    Ok(Duration::from_secs_f64(ticks as f64 / TICKS_PER_SECOND))
 }
 
 /// Scrapes a node's metrics and returns its number of Raft log fsyncs, which is the sample count of the fsync latency

@@ -281,7 +281,5 @@ async fn wait(time: Duration, stop: &CancellationToken) -> f64 {
 /// Returns true if the process runs the `server` subcommand. The pid comes from the cluster's status, and a wrong pid
 /// must never get an unrelated process killed.
 fn is_node(pid: u32) -> bool {
-    let command = fs_err::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-    let mut words = command.split('\0').skip(1);
-    pid > 1 && words.next() == Some("server")
+    pid > 1 && everstep_base::platform::command_line(pid).is_ok_and(|line| line.contains(" server --"))
 }

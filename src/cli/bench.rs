@@ -130,5 +130,5 @@ async fn measure(
 }
 
 fn cpu_of_this_process() -> anyhow::Result<Duration> {
-    everstep_bench::process::cpu(std::process::id())
+    Ok(everstep_base::platform::usage(std::process::id())?.cpu)
 }

@@ -49,6 +49,7 @@ enum Command {
 
 #[derive(clap::Args)]
 struct Named {
+    /// The name of the hook.
     name: String,
     #[command(flatten)]
     connection: Connection,

@@ -8,6 +8,7 @@ use everstep_base::output::Output;
 use everstep_cluster::lifecycle;
 use proto::everstep::lifecycle::v1::{InitRequest, Restore};
 
+use crate::confirm::Confirm;
 use crate::nodes::Nodes;
 
 #[derive(clap::Args)]
@@ -44,6 +45,8 @@ pub(super) struct Args {
     #[arg(long, value_name = "TIME", default_value = "10m", value_parser = duration::parse_argument)]
     timeout: Duration,
     #[command(flatten)]
+    confirm: Confirm,
+    #[command(flatten)]
     output: Output,
 }
 
@@ -63,5 +66,14 @@ pub(super) async fn run(args: Args) -> anyhow::Result<()> {
         Some(file) => everstep_node::neighbours(&Config::load(file)?)?,
         None => args.nodes.neighbours()?,
     };
-    args.output.result(&lifecycle::init(&neighbours, InitRequest { restore, request_id }, args.timeout, step).await?)
+    let request = InitRequest { restore, request_id, asks_first: true };
+    let mut result = lifecycle::init(&neighbours, request.clone(), args.timeout, step).await;
+    if let Some(question) = result.as_ref().err().and_then(|error| error.downcast_ref::<tonic::Status>()) {
+        args.confirm.ask(&format!(
+            "This founds a new, empty cluster, although {}. To get the earlier one back, mount its volumes, or use --restore.\n",
+            question.message()
+        ))?;
+        result = lifecycle::init(&neighbours, InitRequest { asks_first: false, ..request }, args.timeout, step).await;
+    }
+    args.output.result(&result?)
 }

@@ -138,7 +138,9 @@ pub(super) fn refusal(status: Status) -> anyhow::Error {
         return anyhow!(cause);
     }
     match status.code() {
-        Code::Unimplemented => anyhow!("this node runs an earlier version, which does not have this command"),
+        Code::Unimplemented => anyhow!(
+            "this address lacks the command: it is another port than `--help` names, or its node runs an earlier version"
+        ),
         _ if is_of_connection(&status) => {
             anyhow!("the node did not answer ({}), so it may or may not have carried out the command", status.message())
         }

@@ -34,6 +34,7 @@ pub(super) async fn client(connection: &Connection) -> anyhow::Result<TroubleSer
 
 #[derive(clap::Args)]
 pub(super) struct ExplainArgs {
+    /// The workflow to explain.
     workflow_id: String,
     /// Explain this run instead of the latest.
     #[arg(long, short, value_name = "ID")]

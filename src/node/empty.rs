@@ -218,6 +218,9 @@ impl Waiter<'_> {
             }
             None => {
                 let earlier = timeout(EARLIER_TIMEOUT, self.earlier_cluster()).await.ok().flatten();
+                if let Some(why) = earlier.as_ref().filter(|_| request.asks_first) {
+                    return Err(Status::aborted(why));
+                }
                 let note = earlier.map(|why| format!(", which is new and empty, although {why}")).unwrap_or_default();
                 format!("node {} creates the cluster `{}`{note}", self.config.node_id, self.config.cluster_id)
             }

@@ -5,9 +5,9 @@
 
 use std::collections::BTreeSet;
 
+use everstep_base::platform;
 use parking_lot::Mutex;
 use proto::everstep::peer::v1::SnapshotManifest;
-use rustix::fs::Advice;
 
 use super::Checkpoint;
 
@@ -19,8 +19,7 @@ impl CachedPayloads {
     /// Releases the files that were new in the previous snapshot. Each file is released once, so payloads that are read later stay cached.
     pub(super) fn release_old(&self, previous: Option<&Checkpoint>, newest: &Checkpoint) {
         for name in self.take_old(previous.map(Checkpoint::manifest), newest.manifest()) {
-            let file = fs_err::File::open(newest.directory().join(name));
-            if let Err(error) = file.and_then(|file| Ok(rustix::fs::fadvise(file, 0, None, Advice::DontNeed)?)) {
+            if let Err(error) = platform::release_from_page_cache(&newest.directory().join(name)) {
                 tracing::debug!(%error, "cannot release a blob file from the page cache");
             }
         }

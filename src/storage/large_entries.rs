@@ -13,7 +13,6 @@ use proto::everstep::peer::v1::EntryKind;
 use rocksdb::{ColumnFamily, DB, IteratorMode, WriteBatch};
 
 use super::log_rows::{self, FileUse, META, family};
-use super::options::takes_direct_writes;
 use super::payload_files::{self, FileWriter, Location};
 use super::{LogEntry, StoreError, failpoint};
 
@@ -63,7 +62,8 @@ impl LargeEntries {
         }
         let files = payload_files::list(&directory).map_err(|error| StoreError::io("opening the log", error))?;
         let files = BTreeSet::from_iter(files);
-        let (is_direct, last_number) = (takes_direct_writes(&directory), files.last().copied().unwrap_or(0));
+        let (is_direct, last_number) =
+            (everstep_base::platform::takes_direct_writes(&directory), files.last().copied().unwrap_or(0));
         let mut opened = Self { directory, is_direct, files, uses, last_number, writer: None };
         opened.remove_unused();
         Ok(opened)

@@ -4,11 +4,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
+use everstep_base::platform::takes_direct_writes;
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, BlockBasedTablePinningTier, Cache, DBCompressionType, DBRecoveryMode,
     LogLevel, Options, WriteBatch, WriteBufferManager,
 };
-use rustix::fs::{Mode, OFlags};
 
 use super::{DiskWaits, OpenDatabases, StorageConfig, StoreError, file_checksums};
 
@@ -217,16 +217,6 @@ impl Resources {
 /// Returns a write batch preallocated for `rows` rows totalling `bytes`, because growing a batch copies it.
 pub(super) fn batch_with_room(rows: usize, bytes: usize) -> WriteBatch {
     WriteBatch::with_capacity_bytes(bytes + 64 * (rows + 1))
-}
-
-/// Returns true if the file system of `directory` can write files without the page cache (O_DIRECT).
-pub(super) fn takes_direct_writes(directory: &Path) -> bool {
-    #[repr(align(4096))]
-    struct Block([u8; 4096]);
-    // The file has no name, and disappears when it is closed.
-    let flags = OFlags::TMPFILE | OFlags::DIRECT | OFlags::WRONLY;
-    let file = rustix::fs::open(directory, flags, Mode::RUSR | Mode::WUSR);
-    file.and_then(|file| rustix::io::write(&file, &Block([0; 4096]).0)).is_ok()
 }
 
 /// Creates a directory and its missing parents, and syncs the directories that contain them.

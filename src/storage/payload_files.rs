@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use fs_err::os::unix::fs::{FileExt, OpenOptionsExt};
-use rustix::fs::OFlags;
 
 use super::StoreError;
 use super::options::sync_dir;
@@ -76,7 +75,7 @@ pub(super) struct FileWriter {
 impl FileWriter {
     /// Durably creates a payload file. With `is_direct`, writes bypass the page cache.
     pub(super) fn create(directory: &Path, number: u64, is_direct: bool) -> io::Result<Self> {
-        let flags = if is_direct { OFlags::DIRECT.bits().cast_signed() } else { 0 };
+        let flags = if is_direct { everstep_base::platform::DIRECT_WRITES } else { 0 };
         let file =
             fs_err::File::options().write(true).create_new(true).custom_flags(flags).open(path(directory, number))?;
         sync_dir(directory)?;

@@ -10,6 +10,7 @@ use std::io::{self, Read, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+use everstep_base::platform;
 use everstep_base::simulation::{self, Safeguard};
 use fs_err::os::unix::fs::{FileExt, OpenOptionsExt};
 
@@ -30,12 +31,12 @@ struct Recorded {
     log: PathBuf,
 }
 
-fn folder() -> PathBuf {
-    simulation::current().map_or_else(|| "/dev/shm".into(), |simulator| simulator.shared_memory())
+fn folder() -> Option<PathBuf> {
+    simulation::current().map(|simulator| simulator.shared_memory()).or_else(|| platform::SHARED_MEMORY.map(Into::into))
 }
 
-fn path_for(log: &Path) -> PathBuf {
-    folder().join(format!("{PREFIX}{:.32}", blake3::hash(log.as_os_str().as_bytes()).to_hex()))
+fn path_for(folder: &Path, log: &Path) -> PathBuf {
+    folder.join(format!("{PREFIX}{:.32}", blake3::hash(log.as_os_str().as_bytes()).to_hex()))
 }
 
 fn read(path: &Path) -> Option<Recorded> {
@@ -52,7 +53,8 @@ fn read(path: &Path) -> Option<Recorded> {
 /// Fails if a log that ends at `sequence` lacks what its latest process, which began at `started`, has synced. Returns false if
 /// that is unknown.
 pub(super) fn check(log: &Path, started: i64, sequence: u64) -> Result<bool, StoreError> {
-    let Ok(path) = fs_err::canonicalize(log).map(|log| path_for(&log)) else { return Ok(false) };
+    let (Some(folder), Ok(log)) = (folder(), fs_err::canonicalize(log)) else { return Ok(false) };
+    let path = path_for(&folder, &log);
     match read(&path).filter(|it| it.started == started && !simulation::omits(Safeguard::DivergenceChecks)) {
         Some(recorded) if recorded.sequence > sequence => Err(StoreError::corrupt(
             "log",
@@ -69,12 +71,10 @@ pub(super) fn check(log: &Path, started: i64, sequence: u64) -> Result<bool, Sto
 impl SyncRecord {
     /// Creates the file, once. Also deletes the records of logs that are gone.
     pub(super) fn publish(&mut self, log: &Path, started: i64) -> io::Result<()> {
-        if self.file.is_some() {
-            return Ok(());
-        }
+        let Some(folder) = folder().filter(|_| self.file.is_none()) else { return Ok(()) };
         let log = fs_err::canonicalize(log)?;
-        let own = path_for(&log);
-        let records = fs_err::read_dir(folder())?.flatten();
+        let own = path_for(&folder, &log);
+        let records = fs_err::read_dir(folder)?.flatten();
         for path in records.filter(|it| it.file_name().as_bytes().starts_with(PREFIX.as_bytes())).map(|it| it.path()) {
             if path == own || read(&path).is_some_and(|it| !it.log.exists()) {
                 fs_err::remove_file(path).ok();

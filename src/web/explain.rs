@@ -57,7 +57,7 @@ pub async fn attention(
 
 /// Removes the tags. Maud escapes these four characters everywhere else.
 fn plain(markup: &Markup) -> String {
-    let text =
-        String::from_iter(markup.0.split('<').map(|piece| piece.split_once('>').map_or(piece, |(_, text)| text)));
+    let markup = markup.0.replace("</li><li>and ", " and ").replace("</li><li>", ", ");
+    let text = String::from_iter(markup.split('<').map(|piece| piece.split_once('>').map_or(piece, |(_, text)| text)));
     text.replace("&lt;", "<").replace("&gt;", ">").replace("&quot;", "\"").replace("&amp;", "&")
 }

@@ -8,6 +8,11 @@ use everstep::config::Config;
 use hmac::{Hmac, KeyInit, Mac};
 use parking_lot::Mutex;
 use proto::everstep::trouble::v1::trouble_service_client::TroubleServiceClient;
+use proto::everstep::trouble::v1::update_hook_request::Change;
+use proto::everstep::trouble::v1::{
+    DescribeTroubleRequest, Hook, ListHooksRequest, ListTroublesRequest, UpdateHookRequest, hook,
+};
+use proto::temporal::api::enums::v1::WorkflowExecutionStatus;
 use serde_json::{Value, json};
 use sha2::Sha256;
 
@@ -31,8 +36,14 @@ async fn a_url_gets_a_signed_notice_until_it_accepts_it() {
     let (node, channel) = node(directory.path(), |config| config.callbacks = allowed.callbacks).await;
     let (probe, client) = (Probe::new(Client::new(channel.clone()), "shop").await, TroubleServiceClient::new(channel));
     let set = async |url: String| {
-        let hook = json!({"put": {"name": "ends", "statuses": [5], "url": url, "perSecond": 10}});
-        client.clone().update_hook(probe.request(hook)).await.map(|answer| answer.into_inner().secret)
+        let (statuses, target) = (vec![WorkflowExecutionStatus::Terminated.into()], Some(hook::Target::Url(url)));
+        let change =
+            Some(Change::Put(Hook { name: "ends".into(), statuses, target, per_second: 10, ..Default::default() }));
+        client
+            .clone()
+            .update_hook(UpdateHookRequest { namespace: "shop".into(), change })
+            .await
+            .map(|answer| answer.into_inner().secret)
     };
     assert!(set("http://127.0.0.1:1/".into()).await.is_err_and(|it| it.message().contains("allowed_addresses")));
     let secret = set(format!("http://{address}/")).await.expect("it is set");
@@ -40,7 +51,14 @@ async fn a_url_gets_a_signed_notice_until_it_accepts_it() {
     probe.start(json!({"input": ["a secret"]})).await;
     terminate(&mut probe.client.clone(), "shop", "w").await;
     let backlog = async || {
-        client.clone().list_hooks(probe.request(json!({}))).await.expect("a list").into_inner().backlogs["ends"].clone()
+        client
+            .clone()
+            .list_hooks(ListHooksRequest { namespace: "shop".into() })
+            .await
+            .expect("a list")
+            .into_inner()
+            .backlogs["ends"]
+            .clone()
     };
     until(|| async { backlog().await.last_error.contains("404") }).await;
     until(|| async { backlog().await.count == 0 }).await;
@@ -71,13 +89,18 @@ async fn a_failing_task_is_counted_listed_and_explained() {
         call!(probe, count_workflow_executions, {"query": "EverstepTrouble = 'TaskFails' GROUP BY EverstepErrorType"})
             .expect("a count");
     assert_eq!((counted.count, &counted.groups[0].group_values[0].data[..]), (1, &b"\"NonDeterministicError\""[..]));
-    let groups = client.list_troubles(probe.request(json!({}))).await.expect("a list").into_inner().groups;
+    let groups = client
+        .list_troubles(ListTroublesRequest { namespace: "shop".into() })
+        .await
+        .expect("a list")
+        .into_inner()
+        .groups;
     assert_eq!(
         (&*groups[0].text, groups[0].count, &*groups[0].runs[0].message),
         ("The workflow task of order keeps failing", 1, "a < b")
     );
-    let explained =
-        client.describe_trouble(probe.request(json!({"workflowId": "w"}))).await.expect("an explanation").into_inner();
+    let request = DescribeTroubleRequest { namespace: "shop".into(), workflow_id: "w".into(), ..Default::default() };
+    let explained = client.describe_trouble(request).await.expect("an explanation").into_inner();
     assert_eq!(explained.sentences[0].text, "Its workflow task keeps failing (attempt 2): a < b");
     node.shutdown().await;
 }

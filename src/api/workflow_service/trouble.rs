@@ -157,7 +157,8 @@ async fn update_hook(
         Change::Remove(name) => (name.clone(), Step::Remove(name)),
         Change::Put(hook) => {
             hooks::check(&hook).and_then(|()| check_target(frontend, &hook))?;
-            (hook.name.clone(), Step::Put(Hook { secret: rand::random::<[u8; 32]>().to_vec().into(), ..hook }))
+            let cluster = frontend.router.directory.cluster().map(|cluster| cluster.uuid.clone()).unwrap_or_default();
+            (hook.name.clone(), Step::Put(Hook { secret: rand::random::<[u8; 32]>().to_vec().into(), cluster, ..hook }))
         }
     };
     frontend.configure(&namespace.id, hooks::to_op(&namespace.id, step), deadline).await?;

@@ -407,6 +407,11 @@ impl Restore {
         if !restored.revoked_keys.is_empty() {
             text += &format!("\nThese API keys were revoked later, and stay revoked: {:?}", restored.revoked_keys);
         }
+        if !self.frozen && !restored.lacking_storages.is_empty() {
+            text += "\nThe original had these sections, and this cluster lacks them. If it takes the original's place, give them to \
+                     `everstep cluster policy --from FILE`:\n";
+            text += everstep_base::config::policy::to_file(&restored.lacking_storages).trim_end();
+        }
         if *is_incomplete {
             eprintln!(
                 "warning: some of the later log cannot be read, so a namespace that was exported since may be open here too"

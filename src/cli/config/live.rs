@@ -137,8 +137,7 @@ impl Changing {
 
 pub(crate) fn identity() -> String {
     let user = std::env::var("USER").unwrap_or_else(|_| format!("uid {}", rustix::process::getuid().as_raw()));
-    let host = fs_err::read_to_string("/proc/sys/kernel/hostname").unwrap_or_else(|_| "localhost".into());
-    format!("{user}@{}", host.trim())
+    format!("{user}@{}", rustix::system::uname().nodename().to_string_lossy())
 }
 
 #[derive(clap::Args)]

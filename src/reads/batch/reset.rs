@@ -36,6 +36,12 @@ pub(super) fn op(
         Some(event_id) => (base.row.run_id.clone(), event_id),
         None => point(rows, &base, operation)?,
     };
+    if run_id == base.row.run_id && base.row.previous_started_event_id == 0 && event_id >= base.row.next_event_id {
+        return Err(Reject::failed_precondition(
+            "no worker has taken a task of this run, so there is nothing to reset",
+        )
+        .into());
+    }
     let options = operation.options.clone().unwrap_or_default();
     #[expect(deprecated, reason = "clients still send the older settings")]
     let reset_reapply_type =

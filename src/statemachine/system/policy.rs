@@ -2,7 +2,7 @@
 //! opaque texts; `everstep_base::config::policy` knows their keys.
 //!
 //! Each node declares the sections of its file. The first members' files set the policy. Afterwards only an operator's command
-//! changes it, or an edit that most members' files have and none contradicts. A missing section says nothing, so a node that joins
+//! changes it, or an edit that most members' files have and none contradicts, unless it would undo a command. A missing section says nothing, so a node that joins
 //! without `[auth]` cannot switch authentication off.
 
 use std::collections::BTreeMap;
@@ -59,7 +59,9 @@ fn declare(policy: &mut Policy, file: &DeclareFile, members: usize) -> Result<()
     policy.founders.retain(|node| *node != file.node_id);
     policy.has_standby |= is_founder && file.has_standby;
     for (name, text) in &file.sections {
-        let is_edit = earlier.as_ref().is_some_and(|earlier| earlier.sections.get(name) != Some(text));
+        let is_edit = earlier.as_ref().map(|earlier| earlier.sections.get(name)).is_some_and(|before| {
+            before != Some(text) && policy.sections.get(name).is_none_or(|in_force| Some(in_force) == before)
+        });
         let votes = Vec::from_iter(policy.files.values().filter_map(|file| file.sections.get(name)));
         let is_agreed = votes.len() > members / 2 && votes.iter().all(|vote| *vote == text);
         let has_majority = votes.iter().filter(|vote| **vote == text).count() > members / 2;
@@ -128,12 +130,12 @@ mod tests {
     }
 
     #[test]
-    fn neither_missing_sections_nor_unchanged_files_undo_a_rule() {
+    fn no_file_undoes_a_command() {
         let mut policy = founded([Some("a"); 3]);
         let put = |replaces, text: &str| PutPolicy { replaces, sections: [("auth".into(), text.into())].into() };
         replace(&mut policy, &put(0, "b")).expect("it has this version");
         assert!(replace(&mut policy, &put(7, "b")).is_ok() && replace(&mut policy, &put(7, "c")).is_err());
-        for auth in [Some("a"), None] {
+        for auth in [Some("a"), Some("c"), None] {
             assert!((1..=3).all(|node| declared(&mut policy, 3, node, auth).as_deref() == Some("b")));
         }
     }

@@ -87,8 +87,7 @@ fn change(ctx: &mut Context<'_, '_>, namespace_id: &str, name: &str, new: Option
         }
         Some(new) => {
             check(new)?;
-            let cluster = tables::cluster(ctx.txn)?.unwrap_or_default().uuid;
-            all.hooks.push(Hook { secret: old.map_or(new.secret.clone(), |old| old.secret), cluster, ..new.clone() });
+            all.hooks.push(Hook { secret: old.map_or(new.secret.clone(), |old| old.secret), ..new.clone() });
             all.hooks.sort_by(|one, other| one.name.cmp(&other.name));
         }
         None => drop(old.ok_or_else(|| Reject::not_found(format!("there is no hook {name:?}")))?),

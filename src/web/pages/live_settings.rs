@@ -82,6 +82,7 @@ pub(crate) async fn change(Extension(api): User, body: String) -> Result<Respons
     // A confirmation counts only for the settings that it was asked about.
     if !plan.dangers.is_empty() && sent.value("version") != plan.version.to_string() {
         let content = html! {
+            @if sent.is_set("version") { p.note { "Somebody has changed the settings meanwhile. Nothing was saved yet." } }
             @for danger in &plan.dangers { p { b { (danger) } } }
             (hidden("form", &form)) (hidden("version", &plan.version.to_string()))
         };

@@ -76,7 +76,9 @@ pub(super) async fn of(
         let search = CountOverLimits { namespace_id: namespace.id.clone(), limits };
         let counted = server.router.search(search, Consistency::Linearizable, deadline).await.ok();
         for (key, what, (_, text)) in lowered {
-            let is_own = settings.iter().any(|stored| is_set(stored, name, *key));
+            // The limit may follow another key.
+            let [before, after] = settings.map(|stored| stored.scopes.get(name));
+            let is_own = before != after || settings.iter().any(|stored| is_set(stored, name, *key));
             let change =
                 format!("{} falls to {text} for {}", key.name(), scope_name(if is_own { name } else { CLUSTER }));
             let total = totals.entry((change, what)).or_insert(Some((0, 0)));

@@ -29,7 +29,8 @@ pub async fn check_all_empty(neighbours: &Neighbours) -> Result<(), Status> {
 }
 
 /// Asks the first of the nodes to create or restore a cluster, and retries until a cluster exists. Returns a message
-/// that names the cluster. The time that a restore takes does not count towards `time_limit`.
+/// that names the cluster. The time that a restore takes does not count towards `time_limit`. The node's question, with
+/// `asks_first`, is a [`Status`].
 pub async fn init(
     neighbours: &Neighbours,
     mut request: InitRequest,
@@ -69,6 +70,7 @@ pub async fn init(
                     format!("{first} is starting")
                 }
                 Err(status) if status.code() == Code::FailedPrecondition => bail!("{}", status.message()),
+                Err(status) if status.code() == Code::Aborted => return Err(status.into()),
                 Err(status) if status.code() == Code::Unimplemented => {
                     bail!(
                         "{first} is not the peer port of a node (`listen.peer` in its configuration, 7234 by default)"

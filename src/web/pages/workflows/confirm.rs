@@ -96,6 +96,7 @@ fn explanation(change: Change) -> Markup {
             Change::Terminate => p { "Each ends at once, without cleaning up." },
             Change::Reset => {
                 p { "The steps after the chosen point run again, in a new run. A run that is open is terminated first, and a run that has a later one is left alone." }
+                p { "A reset ends no children. The new run fails to start a child whose id is still running, so terminate such children first." }
                 (choice("Reset to", "target", &RESET_TARGETS, "failed"))
             }
             Change::Delete => p { "Their histories are removed for good. Those that are running are terminated first. Only these runs are deleted, and no later run of the same workflow." },

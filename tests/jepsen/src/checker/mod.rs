@@ -28,6 +28,7 @@ mod settled;
 mod signals;
 mod steps;
 mod timers;
+mod troubles;
 mod updates;
 pub mod wgl;
 
@@ -58,6 +59,7 @@ pub fn all(history: &History, outages: &Outages) -> Vec<Checked> {
         rollout::check(history),
         limits::check(history),
         nexus::check(history),
+        troubles::check(history),
         closes::check(history),
         lists::check(history),
         digests::check(history),

@@ -50,7 +50,7 @@ pub async fn from_every_node(clients: &[(u64, Client)]) -> anyhow::Result<Value>
     Ok(json!(nodes))
 }
 
-/// Runs of registers, schedules and batch operations that are listed and have not been read.
+/// Runs of registers, schedules, batch operations and hooks that are listed and have not been read.
 pub fn unknown(lists: &Value, read: &[Run]) -> Vec<Known> {
     let read: BTreeSet<&str> = read.iter().map(|run| run.run_id.as_str()).collect();
     let nodes = lists.as_object().into_iter().flat_map(|nodes| nodes.values());
@@ -59,8 +59,8 @@ pub fn unknown(lists: &Value, read: &[Run]) -> Vec<Known> {
         .filter_map(|run| Some((run[0].as_str()?, run[2].as_str()?)))
         .filter(|(run, _)| !read.contains(run))
         .filter_map(|(run, key)| {
-            let workload =
-                ["register", "schedules", "batches"].into_iter().find(|name| key.starts_with(&format!("{name}-")))?;
+            let name = key.strip_prefix("everstep-hook/").unwrap_or(key).split(['-', '/']).next()?;
+            let workload = ["register", "schedules", "batches", "troubles"].into_iter().find(|known| *known == name)?;
             Some(Known { workload, key: key.into(), run_id: run.into() })
         })
         .collect();

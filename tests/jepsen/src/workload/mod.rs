@@ -17,6 +17,7 @@ mod session;
 mod signals;
 mod steps;
 mod timers;
+pub mod troubles;
 mod updates;
 
 use std::sync::Arc;
@@ -63,6 +64,8 @@ pub enum Workload {
     Rollout,
     /// Workflows and activities under concurrency limits.
     Limits,
+    /// Workers that hold activities through all faults and then die, and a hook.
+    Troubles,
 }
 
 impl Workload {
@@ -81,6 +84,7 @@ impl Workload {
             Self::Nexus => nexus::NAME,
             Self::Rollout => "rollout",
             Self::Limits => limits::NAME,
+            Self::Troubles => troubles::NAME,
         }
     }
 
@@ -103,6 +107,7 @@ impl Workload {
             Self::Nexus => nexus::start(context, clients),
             Self::Rollout => rollout::start(context, clients),
             Self::Limits => limits::start(context, clients),
+            Self::Troubles => troubles::start(context, clients),
         }
     }
 }
