@@ -78,7 +78,11 @@ impl Shared {
         let (unknown, job) = (|| Outcome::Refused("this operation is not implemented".into()), self.run_id.clone());
         if matches!(self.operation(), Some(Operation::ResetOperation(_))) {
             let read = PlanReset { start: Some(Start::clone(&self.start)), job, target: Some(target.clone()) };
-            return self.fetch(target, read).await?.kind.ok_or_else(unknown);
+            let reset = self.fetch(target, read).await?.kind.ok_or_else(unknown)?;
+            if self.start.failed_step.is_some() {
+                self.resume_children(target).await?;
+            }
+            return Ok(reset);
         }
         let mut target = target.clone();
         if self.signals_chain(&target) {
@@ -89,7 +93,7 @@ impl Shared {
         operation::op(&self.start, &self.run_id, &target).ok_or_else(unknown)
     }
 
-    async fn propose(&self, target: &BatchTarget, kind: Kind) -> Outcome {
+    pub(super) async fn propose(&self, target: &BatchTarget, kind: Kind) -> Outcome {
         let (op, begun) = (Op { kind: Some(kind) }, Instant::now());
         let committed = self.batches.router.propose(self.route(target), op, begun + CALL_TIMEOUT).await;
         self.batches.throttle.record(begun.elapsed(), Instant::now());

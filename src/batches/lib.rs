@@ -17,6 +17,7 @@
 //! their request id, and the other operations are idempotent by nature.
 
 mod attempt;
+mod children;
 mod job;
 mod operation;
 mod targets;

@@ -76,7 +76,9 @@ pub async fn completed(
     let bad_binary = is_bad_binary(&namespace, &call.message.binary_checksum);
     let op = CompleteWorkflowTask {
         bad_binary,
-        worker: worker::heard(frontend, &namespace.id, &call.message.worker_instance_key, &call.message.identity),
+        // Go and Java name their worker only in polls, so the task's token stands in.
+        worker: worker::heard(frontend, &namespace.id, &call.message.worker_instance_key, "")
+            .or_else(|| frontend.matching.liveness().note_call(task.worker)),
         namespace: Some(namespace_metadata(&namespace)),
         task: Some(task.clone()),
         request: Some(call.message),

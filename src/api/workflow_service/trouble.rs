@@ -124,6 +124,12 @@ fn check_target(frontend: &Frontend, hook: &Hook) -> Result<(), Reject> {
             if !url.starts_with("http") {
                 return Err(Reject::invalid_argument("the URL of a hook must begin with https:// or http://"));
             }
+            if url.parse::<http::Uri>().is_ok_and(|uri| uri.authority().is_some_and(|host| host.as_str().contains('@')))
+            {
+                return Err(Reject::invalid_argument(
+                    "the URL of a hook cannot have a password; its requests are signed",
+                ));
+            }
             validate::callbacks(
                 &mut [Callback { variant, ..Default::default() }],
                 &frontend.config.callbacks.allowed_addresses,

@@ -10,6 +10,7 @@ use statemachine::TaskType;
 use statemachine::op::judge_worker::Verdict;
 use statemachine::op::{JudgeWorker, WatchedTask, op};
 use statemachine::tables::{self, Table};
+use statemachine::time::MINUTE;
 use statemachine::trouble::workers::id;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -17,6 +18,8 @@ use tokio::time::sleep;
 use crate::passes::{Interrupted, repeat};
 
 const INTERVAL: Duration = Duration::from_secs(2);
+/// For so long after a new worker's first poll, the old ones may still take a task, as during a rolling deployment.
+const ROLLOUT: i64 = 3 * MINUTE;
 const TASKS_PER_PASS: usize = 5000;
 
 /// Tells matching every second whether workers can use this node, and which nodes are missing. Runs until dropped.
@@ -80,6 +83,6 @@ fn verdict(router: &Router, signs: &AllSigns, first: &WatchedTask, now: i64) -> 
         Life::Dead if !first.is_lost && !is_exempt => Some((Verdict::Dead, i64::MAX)),
         Life::Alive if first.is_lost => Some((Verdict::Alive, i64::MAX)),
         // SDKs drop a workflow task that fails again. A worker that has come since may have better code.
-        _ => Some((Verdict::LeftAlone, now - signs.last_call(queue_id(first)?)?)),
+        _ => Some((Verdict::LeftAlone, now + ROLLOUT - signs.last_call(queue_id(first)?)?)),
     }
 }
