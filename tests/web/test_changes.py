@@ -456,8 +456,12 @@ def test_a_workflow_that_recovers_while_the_dialog_is_open_is_left_alone(page, c
     page.locator(".group", has_text=queue).get_by_role("button", name="Terminate").click()
     dialog(page).locator("[name=reason]").fill("stuck")
     calls, worker = cluster.client.workflow_service, {"namespace": "default", "identity": "test"}
-    task = cluster.run(calls.poll_workflow_task_queue(PollWorkflowTaskQueueRequest(task_queue={"name": queue}, **worker)))
-    cluster.run(calls.respond_workflow_task_completed(RespondWorkflowTaskCompletedRequest(task_token=task.task_token, **worker)))
+    task = cluster.run(
+        calls.poll_workflow_task_queue(PollWorkflowTaskQueueRequest(task_queue={"name": queue}, **worker))
+    )
+    cluster.run(
+        calls.respond_workflow_task_completed(RespondWorkflowTaskCompletedRequest(task_token=task.task_token, **worker))
+    )
     dialog(page).locator("button.main").click()
     expect(dialog(page).get_by_role("alert")).to_contain_text("No workflow has this problem any more")
     assert cluster.run(handle.describe()).status == Status.RUNNING

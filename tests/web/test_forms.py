@@ -136,7 +136,9 @@ def settings(forms, home):
     expect(forms.page.locator("main dl")).not_to_contain_text("Description")
     # Taking a higher limit back lowers it, which needs a confirmation.
     for name in ("Change", "Unset"):
-        forms.submit("live", f"{home}/settings/live", name, within="tr:has(td:text-is('limits.blob_bytes'))", value="3MiB")
+        forms.submit(
+            "live", f"{home}/settings/live", name, within="tr:has(td:text-is('limits.blob_bytes'))", value="3MiB"
+        )
     forms.submit("queue", f"{home}/task-queues/q", "Add a limit", total="5")
     forms.page.goto(f"{home}/task-queues")
     expect(forms.page.get_by_role("link", name="q", exact=True)).to_be_visible()
@@ -149,7 +151,9 @@ def deployment(forms, cluster, namespace):
     ahead = {"namespace": namespace, "deployment_name": "shop", "allow_no_pollers": True, "identity": "test"}
     current = SetWorkerDeploymentCurrentVersionRequest(**ahead, build_id="a")
     cluster.run(calls.set_worker_deployment_current_version(current))
-    cluster.run(calls.set_worker_deployment_ramping_version(SetWorkerDeploymentRampingVersionRequest(**ahead, build_id="b")))
+    cluster.run(
+        calls.set_worker_deployment_ramping_version(SetWorkerDeploymentRampingVersionRequest(**ahead, build_id="b"))
+    )
     for name in ("Ramp", "End ramp", "Make current", "Roll back"):
         forms.submit("deployment", path, name, percentage="5")
     expect(forms.page.get_by_role("button", name="Delete")).to_be_visible(timeout=20_000)

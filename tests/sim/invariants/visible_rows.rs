@@ -46,7 +46,7 @@ fn of_runs(view: &ShardView<'_>) -> Checked {
     })
 }
 
-/// A row that was written in format 4 also has the keys of the run's priority.
+/// From format 4 on, a row also has the keys of the run's priority, and from format 5 on its troubles.
 fn has_attributes_of(run: &Run, listed: &Option<SearchAttributes>) -> bool {
     let (mut with_keys, priority) =
         (run.search_attributes.clone().unwrap_or_default(), run.priority.clone().unwrap_or_default());
@@ -55,7 +55,10 @@ fn has_attributes_of(run: &Run, listed: &Option<SearchAttributes>) -> bool {
     with_keys.indexed_fields.extend((priority.priority_key != 0).then(|| (PRIORITY_KEY.into(), number)));
     let key = Some(&priority.fairness_key).filter(|key| !key.is_empty());
     with_keys.indexed_fields.extend(key.map(|key| (FAIRNESS_KEY.into(), keyword_payload(key))));
-    [run.search_attributes.clone(), Some(with_keys)].contains(listed)
+    let troubles = statemachine::trouble::attributes(run);
+    let is_plain = troubles.is_empty() && run.search_attributes == *listed;
+    with_keys.indexed_fields.extend(troubles.into_iter().map(|(name, value)| (name.into(), value)));
+    is_plain || Some(with_keys) == *listed
 }
 
 /// Checks the lists of schedules, batch operations and standalone activities.
