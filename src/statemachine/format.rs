@@ -306,6 +306,8 @@ rules! {
     TimesMustCompare since V5;
     /// A run's row says whether its first event lacks a serialization context.
     SerializationContextIsNoted since V5;
+    /// A run that continues as new passes its serialization context on.
+    SerializationContextContinues since V5;
     /// A workflow task that starts for an expected poll gets its Started event later, so that it can return without a trace.
     ExpectedPollsLeaveNoTrace since V5;
 

@@ -7,6 +7,7 @@ from datetime import timedelta
 from playwright.sync_api import expect
 from steps import NAMESPACE, WORKFLOWS, dialog, link, new_id
 from temporalio.api.workflowservice.v1 import (
+    CreateWorkerDeploymentVersionRequest,
     SetWorkerDeploymentCurrentVersionRequest,
     SetWorkerDeploymentRampingVersionRequest,
     StartBatchOperationRequest,
@@ -17,23 +18,30 @@ from workflows import Order, Wallet
 BUTTONS = """main form[method=post] button:not(.dialog *, [type=button]), main a[data-dialog]:not(.reset),
     main button[popovertarget]:not(.dialog *, form[method=get] *)"""
 
+# A page may draw its notice, and then load anew.
+NOTE_LEAVING = "navigation.onnavigate = event => { window.isLeaving = !event.destination.sameDocument }"
+OUTCOME = """answer => !window.isLeaving && (document.querySelector('.refusal')?.textContent
+    || document.querySelector(answer) && 'answer'
+    || document.querySelector('.dialog:popover-open:not([data-sent])') && 'dialog')"""
+
 
 class Forms:
     """Notes the buttons that each kind of page has shown, and those that were used."""
 
     def __init__(self, page):
         self.page, self.seen, self.used, self.kind = page, set(), set(), ""
+        page.add_init_script(NOTE_LEAVING)
 
     def visit(self, kind, path):
         assert self.page.goto(path).ok, path
         self.kind = kind
         self.seen |= {(kind, name) for name in self.page.locator(BUTTONS).all_text_contents()}
 
-    def submit(self, kind, path, name, within="main", answer="#messages .notice", **fields):
+    def submit(self, kind, path, name, /, within="main", answer="#messages .notice", **fields):
         page = self.page
         self.visit(kind, path)
-        for dismiss in page.get_by_role("button", name="Dismiss").all():
-            dismiss.click()
+        page.get_by_role("button", name="Dismiss").evaluate_all("all => all.forEach(it => it.click())")
+        expect(page.locator("#messages .notice")).to_have_count(0)
         button = page.locator(BUTTONS).filter(has_text=re.compile(f"^{name}$")).and_(page.locator(f"{within} *")).first
         button.evaluate("button => button.closest('details')?.setAttribute('open', '')")
         form = button.locator("xpath=ancestor::form")
@@ -41,15 +49,15 @@ class Forms:
             for field, value in fields.items():
                 if form.locator(f"[name={field}]:not([type=hidden])").count():
                     form.locator(f"[name={field}]").first.fill(value)
+            button.evaluate("button => button.closest('.dialog')?.setAttribute('data-sent', '')")
             button.click()
-            page.evaluate("document.querySelectorAll('.dialog.sent').forEach(it => it.dataset.sent = '')")
-            form = dialog(page).and_(page.locator(":not([data-sent])"))
-            expect(form.or_(page.locator(f"{answer}, .refusal")).first).to_be_visible()
-            assert page.locator(".refusal").all_text_contents() == [], (kind, name)
-            if page.locator(answer).count():
+            outcome = page.wait_for_function(OUTCOME, arg=answer).json_value()
+            if outcome == "answer":
                 break
-            form.evaluate("it => it.classList.add('sent')")
-            button = form.locator("button.main, ul.choices a").first
+            assert outcome == "dialog", (kind, name)
+            form = dialog(page).and_(page.locator(":not([data-sent])"))
+            # A handle, because the locator no longer finds a dialog that is marked.
+            button = form.locator("button.main, ul.choices a").first.element_handle()
         self.used.add((kind, name))
 
 
@@ -61,14 +69,14 @@ def workflows(forms, cluster):
     forms.submit("run", link(name), "Update", name="pay", input="1")
     queries = f"{forms.page.url}/queries"
     for action in ("Run query", "Show the call stack"):
-        forms.submit("queries", queries, action, answer="#answer pre", name="total")
+        forms.submit("run", queries, action, answer="#answer pre", name="total")
     for action in ("Pause", "Resume: continue this workflow", "Reset", "Terminate", "Delete"):
         forms.submit("run", link(name), action, reason="a test")
     forms.submit("run", link(cluster.start(Wallet.run, None, new_id("forms")).id), "Request cancellation")
 
     retrying = link(cluster.start(Order.run, True, new_id("forms")).id)
     forms.page.goto(retrying)
-    expect(forms.page.get_by_text("Last failure")).to_be_visible()
+    expect(forms.page.get_by_text("Last failure").first).to_be_visible()
     for action in ("Retry now", "Pause", "Resume"):
         forms.submit("run", retrying, action, within="#pending-activities")
     group = ".group:has-text('The activity charge keeps retrying')"
@@ -156,7 +164,9 @@ def deployment(forms, cluster, namespace):
     )
     for name in ("Ramp", "End ramp", "Make current", "Roll back"):
         forms.submit("deployment", path, name, percentage="5")
-    expect(forms.page.get_by_role("button", name="Delete")).to_be_visible(timeout=20_000)
+    unused = {"deployment_name": "shop", "build_id": "c"}
+    create = CreateWorkerDeploymentVersionRequest(namespace=namespace, deployment_version=unused, request_id="c")
+    cluster.run(calls.create_worker_deployment_version(create))
     forms.submit("deployment", path, "Delete")
 
 

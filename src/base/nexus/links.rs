@@ -10,7 +10,7 @@ use prost::Name;
 use proto::Message;
 use proto::temporal::api::common::v1::Link;
 use proto::temporal::api::common::v1::link::workflow_event::{EventReference, Reference, RequestIdReference};
-use proto::temporal::api::common::v1::link::{Activity, NexusOperation, Variant, WorkflowEvent};
+use proto::temporal::api::common::v1::link::{Activity, NexusOperation, Variant, Workflow, WorkflowEvent};
 use proto::temporal::api::enums::v1::EventType;
 use proto::temporal::api::nexus::v1::Link as NexusLink;
 use statemachine::state;
@@ -65,9 +65,7 @@ pub fn to_update_request(run: &state::Run, request_id: String) -> Link {
 /// Returns a link to the workflow itself, for what has no event, such as a query or a rejected update.
 pub fn to_run(run: &state::Run, reason: &str) -> Link {
     let (namespace, workflow_id, run_id) = (run.namespace.clone(), run.workflow_id.clone(), run.run_id.clone());
-    let workflow =
-        proto::temporal::api::common::v1::link::Workflow { namespace, workflow_id, run_id, reason: reason.into() };
-    Link { variant: Some(Variant::Workflow(workflow)) }
+    Link { variant: Some(Variant::Workflow(Workflow { namespace, workflow_id, run_id, reason: reason.into() })) }
 }
 
 /// Returns `None` for the kinds of links that have no URL.
@@ -119,8 +117,15 @@ fn from_nexus(link: &NexusLink) -> Option<Link> {
     let rest = link.url.strip_prefix(PREFIX)?;
     let (path, query) = rest.split_once('?').unwrap_or((rest, ""));
     let parts = path.splitn(6, '/').map(|part| percent_decode_str(part).decode_utf8().ok().map(Cow::into_owned));
+    // A link to a workflow itself names no page.
+    let parts = parts.chain((link.r#type == Workflow::full_name()).then_some(Some(String::new())));
     let [namespace, kind, id, run_id, page] = parts.collect::<Option<Vec<_>>>()?.try_into().ok()?;
     let variant = match (kind.as_str(), page.as_str()) {
+        ("workflows", "") if link.r#type == Workflow::full_name() => {
+            let reason =
+                form_urlencoded::parse(query.as_bytes()).find(|(name, _)| name == "reason").unwrap_or_default().1;
+            Variant::Workflow(Workflow { namespace, workflow_id: id, run_id, reason: reason.into() })
+        }
         ("workflows", "history") if link.r#type == WorkflowEvent::full_name() => {
             return Some(to_event(&namespace, &id, &run_id, reference(query)?));
         }
@@ -198,5 +203,16 @@ mod tests {
         assert!(header.starts_with(first), "{header}");
         let sent = headers::to_http(&[(headers::LINK.to_owned(), header)].into()).expect("valid");
         assert_eq!(for_event(&from_headers(&sent).expect("valid"), &Limits::default()), links);
+    }
+
+    #[test]
+    fn a_handler_links_to_a_workflow_with_a_reason() {
+        let url = "temporal:///namespaces/n/workflows/w/r?reason=Query+processed".into();
+        let run =
+            state::Run { namespace: "n".into(), workflow_id: "w".into(), run_id: "r".into(), ..Default::default() };
+        assert_eq!(
+            from_nexus(&NexusLink { url, r#type: Workflow::full_name() }),
+            Some(to_run(&run, "Query processed"))
+        );
     }
 }

@@ -21,7 +21,11 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The nodes that accept no writes until [`Self::release`], so that none is acknowledged after the backup's last round.
 #[derive(Default)]
-pub struct Held(Vec<NodeStatus>);
+pub struct Held {
+    nodes: Vec<NodeStatus>,
+    /// Some shard keeps a quorum. The hold then lasts its time, so that the other nodes can stop before that shard writes again.
+    is_partial: bool,
+}
 
 /// Returns at once unless the cluster has a backup, and some shard needs this node. Its API must be closed, and its shards running.
 #[boxed]
@@ -31,11 +35,17 @@ pub async fn complete_backup(server: &Arc<Server>) -> Held {
         return Held::default();
     }
     let mut status = server.status().await;
-    if have_quorums(&status, |node| node.up && !node.draining) || !have_quorums(&status, |node| node.up) {
+    let [now, later] = [quorums(&status, |node| node.up), quorums(&status, |node| node.up && !node.draining)];
+    if now == later {
+        return Held::default();
+    } else if now.contains(&false) {
+        tracing::warn!(
+            "a shard has no quorum, so the backup may lack the other shards' last writes; keep the data directories"
+        );
         return Held::default();
     }
-    let (deadline, held) =
-        (Instant::now() + TIME_MAX, Held(status.nodes.iter().filter(|node| node.up).cloned().collect()));
+    let nodes = status.nodes.iter().filter(|node| node.up).cloned().collect();
+    let (deadline, held) = (Instant::now() + TIME_MAX, Held { nodes, is_partial: later.contains(&true) });
     let unheld = held.ask(server, TIME_MAX).await;
     let time = server.shards().map(|shard| server.directory.time(shard)).max().unwrap_or_default();
     server.want_backup_after(time);
@@ -44,7 +54,7 @@ pub async fn complete_backup(server: &Arc<Server>) -> Held {
     let deadline = if has_failed(&status) { Instant::now() + TIME_MAX / 10 } else { deadline };
     while backup_of(&status).is_none_or(|backup| backup.time <= time) {
         // Another node that stops at the same time has seen the backup complete.
-        if !have_quorums(&status, |node| node.up) {
+        if quorums(&status, |node| node.up).contains(&false) {
             return held;
         }
         if Instant::now() >= deadline {
@@ -63,28 +73,32 @@ pub async fn complete_backup(server: &Arc<Server>) -> Held {
     held
 }
 
-fn have_quorums(status: &ClusterStatusResponse, counts: impl Fn(&NodeStatus) -> bool) -> bool {
+/// Returns for each shard whether these nodes are a quorum.
+fn quorums(status: &ClusterStatusResponse, counts: impl Fn(&NodeStatus) -> bool) -> Vec<bool> {
     let nodes = BTreeSet::from_iter(status.nodes.iter().filter(|node| counts(node)).map(|node| node.node_id));
-    status.shards.iter().all(|shard| has_quorum(&shard.voters.iter().copied().collect(), &nodes))
+    status.shards.iter().map(|shard| has_quorum(&shard.voters.iter().copied().collect(), &nodes)).collect()
 }
 
 impl Held {
     /// Lets the other nodes accept writes again, for the day on which this one returns. Its shards must have stopped.
     pub async fn release(self, server: &Server) {
-        self.ask(server, Duration::ZERO).await;
+        if !self.is_partial {
+            self.ask(server, Duration::ZERO).await;
+        }
     }
 
     /// Returns the nodes that have not confirmed.
     async fn ask(&self, server: &Server, time: Duration) -> Vec<u64> {
         let node_id = server.directory.this_node();
         server.directory.hold_writes(node_id, time);
-        let calls = self.0.iter().map(|node| node.node_id).filter(|other| *other != node_id).map(|other| async move {
-            let call = async {
-                let mut admin = AdminClient::new(server.directory.connection(other, Traffic::Polls).ok()?);
-                admin.hold_writes(HoldWritesRequest { node_id, millis: time.as_millis() as u64 }).await.ok()
-            };
-            timeout(server.answer_timeout(other) * 2, call).await.ok().flatten().is_none().then_some(other)
-        });
+        let calls =
+            self.nodes.iter().map(|node| node.node_id).filter(|other| *other != node_id).map(|other| async move {
+                let call = async {
+                    let mut admin = AdminClient::new(server.directory.connection(other, Traffic::Polls).ok()?);
+                    admin.hold_writes(HoldWritesRequest { node_id, millis: time.as_millis() as u64 }).await.ok()
+                };
+                timeout(server.answer_timeout(other) * 2, call).await.ok().flatten().is_none().then_some(other)
+            });
         join_all(calls).await.into_iter().flatten().collect()
     }
 }

@@ -161,6 +161,10 @@ fn new_run(
         header: sent.header.clone(),
         ..inherited(ctx, run)?
     };
+    if ctx.has(Rule::SerializationContextContinues) && !row.lacks_serialization_context {
+        let (first, _) = super::next_run::started_event(ctx, run)?;
+        started.propagated_nexus_serialization_context = first.propagated_nexus_serialization_context;
+    }
     inherit::continue_as_new(ctx, row, sent.initial_versioning_behavior(), &mut started)?;
     Ok(NewRun { namespace: metadata_of(run), request_id: ctx.new_id(), started, extras: Extras::default() })
 }

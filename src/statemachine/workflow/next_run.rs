@@ -147,7 +147,10 @@ fn last_result(ctx: &Context<'_, '_>, run: &Run) -> Decided<Option<Payloads>> {
     Ok(started_event(ctx, run)?.0.last_completion_result)
 }
 
-fn started_event(ctx: &Context<'_, '_>, run: &Run) -> Decided<(WorkflowExecutionStartedEventAttributes, HistoryEvent)> {
+pub(super) fn started_event(
+    ctx: &Context<'_, '_>,
+    run: &Run,
+) -> Decided<(WorkflowExecutionStartedEventAttributes, HistoryEvent)> {
     let first = tables::event(ctx.txn, run.key, 1)?;
     match first.attributes.clone() {
         Some(Attributes::WorkflowExecutionStartedEventAttributes(started)) => Ok((*started, first)),

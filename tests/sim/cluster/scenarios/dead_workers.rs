@@ -55,6 +55,8 @@ fn start_worker(name: String, activity: String, nodes: Vec<u64>, taken: Taken) -
         service::RecordWorkerHeartbeatRequest { namespace, worker_heartbeat: vec![heartbeat], ..Default::default() };
     spawn_local(async move {
         let take = async {
+            // The task's row says whether its worker had reported by then.
+            seconds(pick(&[0, 1, 1])).await;
             loop {
                 match within(POLL_SECONDS, pick(&clients).poll_activity_task_queue(poll.clone())).await {
                     Ok(task) if !task.task_token.is_empty() => {
@@ -162,7 +164,7 @@ pub async fn under_faults(is_outage: bool) {
             .zip(homes)
             .map(|(id, nodes)| start_worker(format!("first-{id}"), id.clone(), nodes, taken.clone())),
     );
-    seconds(pick(&[3, 20])).await;
+    seconds(pick(&[4, 20])).await;
     require(taken.borrow().len() == activities.len(), "progress", || "a worker has got no activity".into());
 
     let ends = spawn_local(end_workflows(site.nodes.clone()));
