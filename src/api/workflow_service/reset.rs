@@ -28,8 +28,12 @@ pub async fn reset(
     check_operations(&request.post_reset_operations, &frontend.settings(&namespace).limits)?;
     let deadline = call.until(CALL_TIMEOUT);
     let latest_run_id = call.extensions.get().map(|LatestRun(id)| id.clone()).unwrap_or_default();
-    let op =
-        ResetWorkflow { latest_run_id, namespace: Some(namespace_metadata(&namespace)), request: Some(call.message) };
+    let op = ResetWorkflow {
+        latest_run_id,
+        namespace: Some(namespace_metadata(&namespace)),
+        request: Some(call.message),
+        asks_failed_children: false,
+    };
     let done = frontend.propose(&namespace.id, &run.workflow_id, Kind::ResetWorkflow(op), deadline).await?;
     match done.answer {
         answer::Kind::ResetWorkflow(made) => Ok(ResetWorkflowExecutionResponse { run_id: made.run_id }),

@@ -63,7 +63,12 @@ pub(super) fn op(
     let is_to_build = matches!(options.target, Some(reset_options::Target::BuildId(_)));
     let latest_run_id =
         if (is_by_query && !is_to_build) || options.current_run_only { base.row.run_id } else { String::new() };
-    Ok(Kind::ResetWorkflow(ResetWorkflow { latest_run_id, namespace: start.namespace.clone(), request: Some(request) }))
+    Ok(Kind::ResetWorkflow(ResetWorkflow {
+        latest_run_id,
+        namespace: start.namespace.clone(),
+        request: Some(request),
+        asks_failed_children: start.failed_step.is_some(),
+    }))
 }
 
 /// Returns the end of the last workflow task before a failed run's steps began to fail. A new run repeats the steps that are open

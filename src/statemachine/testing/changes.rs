@@ -50,7 +50,12 @@ pub(super) fn reset(script: &mut Script, words: &Words<'_>) {
         ..Default::default()
     };
     let namespace = Some(script.harness.namespace.clone());
-    script.propose(Kind::ResetWorkflow(op::ResetWorkflow { namespace, request: Some(request), ..Default::default() }));
+    script.propose(Kind::ResetWorkflow(op::ResetWorkflow {
+        namespace,
+        request: Some(request),
+        asks_failed_children: words.has("resume"),
+        ..Default::default()
+    }));
 }
 
 /// Parses `signal:name`, `priority:5`, `override` or `nothing`.

@@ -103,7 +103,7 @@ pub(super) fn command(key: &str, value: &str) -> Option<Command> {
                 message_id: format!("{value}/{key}"),
             }),
         ),
-        "sticky" | "force" | "inline" | "reject" | "bad-binary" => return None,
+        "key" | "sticky" | "force" | "inline" | "reject" | "bad-binary" => return None,
         "version" | "pinned" | "unversioned" | "auto" => return None,
         "mute-accept" | "mute-respond" | "bad-accept" | "bad-respond" => return None,
         other => command_to_others(other, id, rest),

@@ -333,10 +333,7 @@ impl Script {
             identity: words.get("worker", "A").into(),
             deployment: deployments::worker(words),
             is_expected: words.has("expected"),
-            worker: words.has("key").then(|| crate::state::Worker {
-                id: crate::trouble::workers::id("", words.get("key", "")),
-                ..Default::default()
-            }),
+            worker: super::troubles::worker(words),
             ..Default::default()
         };
         let answer = self.harness.poll_as(task_type, &queue, poller);
@@ -386,7 +383,7 @@ impl Script {
             nexus_endpoints: nexus::endpoints(),
             bad_binary: words.has("bad-binary"),
             other_namespaces: Vec::new(),
-            worker: None,
+            worker: super::troubles::worker(words),
             namespace: Some(self.harness.namespace.clone()),
             task: self.workflow_task.clone(),
             request: Some(request),

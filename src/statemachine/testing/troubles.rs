@@ -28,6 +28,11 @@ fn all<M: proto::Message + Default>(kv: &MemoryKv, table: Table) -> Vec<M> {
         .collect()
 }
 
+pub(super) fn worker(words: &Words<'_>) -> Option<crate::state::Worker> {
+    let id = trouble::workers::id("", words.get("key", ""));
+    words.has("key").then(|| crate::state::Worker { id, ..Default::default() })
+}
+
 pub(super) fn step(script: &mut Script, verb: &str, words: &Words<'_>) -> bool {
     let mut lines = Vec::new();
     match verb {

@@ -314,7 +314,7 @@ fn eager_target(ctx: &Context<'_, '_>, request: &Request, sender: Option<Worker>
         identity: request.identity.clone(),
         request_id: ctx.call_id(),
         control_queue: request.worker_control_task_queue.clone(),
-        worker: sender.filter(|_| !request.worker_instance_key.is_empty()),
+        worker: sender,
         version: worker_version(ctx, request),
     })
 }

@@ -18,11 +18,13 @@ pub fn reset(world: &mut World, random: &mut Random) -> Checked {
     let base = target.run(world)?;
     let events = base.as_ref().map(|base| view::events(target.rows(world), base.key)).transpose()?.unwrap_or_default();
     let request = request(&mut target.values(world, random), &target, &events);
+    let asks_failed_children = world.format().has(statemachine::Rule::Troubles) && random.percent(30);
     target
         .call(
             world,
             random,
             Kind::ResetWorkflow(op::ResetWorkflow {
+                asks_failed_children,
                 namespace: target.metadata(),
                 request: Some(request),
                 ..Default::default()

@@ -39,7 +39,7 @@ pub struct Draft {
 
 impl Draft {
     /// Returns this request's stored draft, or else a new draft. The caller must store the draft or complete the reset.
-    pub fn take(ctx: &mut Context<'_, '_>, base: &Run, request: &Request) -> Decided<Self> {
+    pub fn take(ctx: &mut Context<'_, '_>, base: &Run, request: &Request, excluded: Excluded) -> Decided<Self> {
         let (finish, request_id) = (request.workflow_task_finish_event_id, request.request_id.clone());
         let stored = tables::reset_draft(ctx.txn, base.key)?;
         let mut row = match stored {
@@ -67,7 +67,7 @@ impl Draft {
         };
         let mut run = run_of(base.key, &mut row)?;
         (run.visible_changed, run.current_changed) = (true, true);
-        Ok(Self { written_size: run.row.history_size, run, row, base: base.key, excluded: Excluded::of(request) })
+        Ok(Self { written_size: run.row.history_size, run, row, base: base.key, excluded })
     }
 
     /// Stores the draft for the next entry of its request.
@@ -166,7 +166,7 @@ impl Draft {
                 fork::check_first_dropped(ctx, &event)?;
             }
             if is_base {
-                reapply::results(ctx, &mut self.run, &event, finish)?;
+                reapply::results(ctx, &mut self.run, &event, (finish, self.excluded))?;
                 if !self.excluded.nexus {
                     crate::nexus::reset::reapply(ctx, &mut self.run, &event)?;
                 }

@@ -55,7 +55,9 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: checked::ResetWorkflow<'_>) -> Deci
         return Err(Reject::failed_precondition("the workflow was not reset, because it has a later run now").into());
     }
     let mark = ctx.mark();
-    let draft = Draft::take(ctx, &base, request)?;
+    let mut excluded = reapply::Excluded::of(request);
+    excluded.failures_of_children = ctx.has(Rule::Troubles) && op.asks_failed_children;
+    let draft = Draft::take(ctx, &base, request, excluded)?;
     let key = base.key;
     match reset(ctx, draft, base, current, request) {
         // The reset is rejected. If earlier entries have stored a draft, it must be deleted, so the Reject is returned

@@ -22,6 +22,7 @@ pub struct Excluded {
     signals: bool,
     updates: bool,
     pub nexus: bool,
+    pub failures_of_children: bool,
 }
 
 impl Excluded {
@@ -29,7 +30,7 @@ impl Excluded {
     pub fn of(request: &ResetWorkflowExecutionRequest) -> Self {
         let mut excluded = match request.reset_reapply_type() {
             ResetReapplyType::Signal => Self { updates: true, ..Self::default() },
-            ResetReapplyType::None => Self { signals: true, updates: true, nexus: false },
+            ResetReapplyType::None => Self { signals: true, updates: true, ..Self::default() },
             ResetReapplyType::Unspecified | ResetReapplyType::AllEligible => Self::default(),
         };
         for kind in request.reset_reapply_exclude_types() {
@@ -95,8 +96,21 @@ fn admit(ctx: &mut Context<'_, '_>, run: &mut Run, request: Request) -> Decided<
 
 /// Reapplies results of children, signals and cancel requests that were initiated before the reset point and are
 /// pending.
-pub fn results(ctx: &mut Context<'_, '_>, run: &mut Run, event: &HistoryEvent, finish: i64) -> Decided<()> {
+pub fn results(
+    ctx: &mut Context<'_, '_>,
+    run: &mut Run,
+    event: &HistoryEvent,
+    (finish, excluded): (i64, Excluded),
+) -> Decided<()> {
     let Some(mut attributes) = event.attributes.clone() else { return Ok(()) };
+    let is_failure_of_child = matches!(
+        attributes,
+        Attributes::ChildWorkflowExecutionFailedEventAttributes(_)
+            | Attributes::ChildWorkflowExecutionTimedOutEventAttributes(_)
+    );
+    if is_failure_of_child && excluded.failures_of_children {
+        return Ok(());
+    }
     if let Some((initiated_event_id, started_event_id)) = of_child(&mut attributes) {
         if initiated_event_id >= finish {
             return Ok(());
