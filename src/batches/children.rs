@@ -31,12 +31,14 @@ impl Shared {
             };
             let planned = self.fetch(&child, read).await.map_err(|error| match Outcome::from(error) {
                 Outcome::Refused(why) => Outcome::Refused(format!("its child {:?}: {why}", child.workflow_id)),
-                Outcome::Done => Outcome::Refused(format!("its child {:?} no longer exists", child.workflow_id)),
+                Outcome::Done => {
+                    Outcome::Refused(format!("its child {:?} is gone, or its id was used again", child.workflow_id))
+                }
                 other => other,
             })?;
             resets.extend(planned.kind.map(|reset| (child, reset)));
         }
-        // The deepest goes first. A child that refuses has a later run, so it has been resumed already.
+        // The deepest goes first. A child that refuses has just got a later run.
         for (child, reset) in resets.into_iter().rev() {
             if let unavailable @ Outcome::Unavailable(_) = self.propose(&child, reset).await {
                 return Err(unavailable);
@@ -58,7 +60,7 @@ fn failed_children(failure: Option<&Failure>, namespace: &str) -> Result<Vec<Tar
         } else if !["", namespace].contains(&&*info.namespace) {
             return Err(format!("its child {:?} is in another namespace", child.workflow_id));
         }
-        children.push(Target { workflow_id: child.workflow_id, run_id: child.run_id, ..Default::default() });
+        children.push(Target { workflow_id: child.workflow_id, first_run_id: child.run_id, ..Default::default() });
     }
     Ok(children)
 }

@@ -156,6 +156,8 @@ impl Read for PlanReset {
         let Some(Operation::ResetOperation(operation)) = &required(start.request.as_ref())?.operation else {
             return Err(Fault::corrupt("read", "the job is no reset").into());
         };
-        Ok(Op { kind: Some(reset::op(rows, (start, &self.job), operation, target)?) })
+        let target =
+            if target.run_id.is_empty() { reset::failed_end(rows, start, target)? } else { Some(target.clone()) };
+        Ok(Op { kind: target.map(|target| reset::op(rows, (start, &self.job), operation, &target)).transpose()? })
     }
 }

@@ -71,6 +71,17 @@ pub(super) fn op(
     }))
 }
 
+/// Returns the last run of a child's chain, unless that is open or has completed. A parent's failure names only the child's first run.
+pub(super) fn failed_end(rows: &dyn Kv, start: &Start, child: &Target) -> Decided<Option<Target>> {
+    let namespace_id = start.namespace.as_ref().map_or("", |metadata| &metadata.id);
+    let find = |run_id| run::find(rows, namespace_id, &child.workflow_id, run_id);
+    let chain = find(&child.first_run_id)?.map_or(child.first_run_id.clone(), |run| run.row.first_run_id);
+    let last = find("")?.filter(|run| run.row.first_run_id == chain);
+    let last = last.ok_or_else(|| run::missing(&child.workflow_id, &child.first_run_id))?;
+    let has_failed = matches!(last.status(), Status::Failed | Status::TimedOut);
+    Ok(has_failed.then(|| Target { run_id: last.row.run_id, ..child.clone() }))
+}
+
 /// Returns the end of the last workflow task before a failed run's steps began to fail. A new run repeats the steps that are open
 /// there. Refuses a run in which it would also repeat one that has completed.
 fn before_failed_step(rows: &dyn Kv, base: &Run) -> Decided<Option<i64>> {
