@@ -70,6 +70,15 @@ impl Authorization {
     /// be new, so it is looked up at its source first. Refusals are logged, and a known caller's refused changes are
     /// audited.
     pub async fn decide(&self, mut request: Request<Body>, first: NotAdmitted) -> Result<Request<Body>, ApiError> {
+        let first = match first {
+            NotAdmitted::Unidentified(Refusal::Unavailable(_)) if self.authentication.is_decided_soon().await => {
+                match self.admit(&mut request) {
+                    Ok(()) => return Ok(request),
+                    Err(second) => second,
+                }
+            }
+            first => first,
+        };
         let decided = match (first, self.authentication.current()) {
             (NotAdmitted::Unidentified(Refusal::Unknown(_)), Some(authenticator)) => {
                 let (access, credentials) = (Access::of(request.uri().path()), credentials(&request));

@@ -12,10 +12,9 @@ use anyhow::Context;
 use bytes::Bytes;
 use everstep_base::config::{Auth, Login};
 use http::HeaderValue;
-use parking_lot::RwLock;
 use proto::everstep::key::v1 as stored;
 use statemachine::time::SECOND;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 use tonic::async_trait;
 
@@ -53,28 +52,38 @@ pub struct Credentials {
     pub certificate: Option<Arc<str>>,
 }
 
+/// A new development server knows its policy within this time, and SDKs do not repeat every first call.
+const DECISION_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// The authenticator that is in force on a node. Clones share it, so that a new policy reaches every port at once.
 #[derive(Clone, Default)]
-pub struct Authentication(Arc<RwLock<Option<Arc<Authenticator>>>>);
+pub struct Authentication(watch::Sender<Option<Arc<Authenticator>>>);
 
 impl Authentication {
     /// Returns `None` if authentication is off, so that every client may do everything.
     pub fn current(&self) -> Option<Arc<Authenticator>> {
-        self.0.read().clone()
+        self.0.borrow().clone()
     }
 
     pub fn is_required(&self) -> bool {
-        self.0.read().is_some()
+        self.0.borrow().is_some()
     }
 
     pub fn set(&self, authenticator: Option<Arc<Authenticator>>) {
-        *self.0.write() = authenticator;
+        self.0.send_replace(authenticator);
+    }
+
+    /// Waits a moment for a node that is starting to learn the cluster's policy. Returns whether it knows it.
+    pub async fn is_decided_soon(&self) -> bool {
+        let mut current = self.0.subscribe();
+        let decided = current.wait_for(|it| it.as_ref().is_none_or(|authenticator| authenticator.is_decided));
+        timeout(DECISION_TIMEOUT, decided).await.is_ok()
     }
 }
 
 impl From<Option<Arc<Authenticator>>> for Authentication {
     fn from(authenticator: Option<Arc<Authenticator>>) -> Self {
-        Self(Arc::new(RwLock::new(authenticator)))
+        Self(watch::Sender::new(authenticator))
     }
 }
 

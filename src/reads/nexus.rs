@@ -5,7 +5,7 @@ use proto::everstep::nexus::v1::{Cancellation, Operation, outcome::Kind as Outco
 use proto::temporal::api::common::v1::Payload;
 use proto::temporal::api::enums::v1::NexusOperationWaitStage as Stage;
 use proto::temporal::api::enums::v1::{
-    NexusOperationCancellationState as CancelState, PendingNexusOperationState as State,
+    NexusOperationCancellationState as CancelState, NexusOperationExecutionStatus, PendingNexusOperationState as State,
 };
 use proto::temporal::api::failure::v1::Failure;
 use proto::temporal::api::nexus::v1::PropagatedSerializationContext;
@@ -103,6 +103,9 @@ pub fn describe(
         blocked_reason: info.blocked_reason,
         reason: row.cancel.map(|asked| asked.reason).unwrap_or_default(),
     };
+    // The attempt that has failed the operation is its last one.
+    let is_refused = row.status() == NexusOperationExecutionStatus::Failed && shown.operation_token.is_empty();
+    let refusal = row.outcome.as_ref().filter(|_| is_refused).and_then(|outcome| result(outcome.kind.clone()?).err());
     let info = NexusOperationExecutionInfo {
         operation_id: row.operation_id,
         run_id: row.run_id.clone(),
@@ -119,7 +122,7 @@ pub fn describe(
         expiration_time: (timeout > 0).then(|| timestamp(began.saturating_add(timeout))),
         close_time: timestamp_if_set(row.close_time),
         last_attempt_complete_time: shown.last_attempt_complete_time,
-        last_attempt_failure: shown.last_attempt_failure,
+        last_attempt_failure: refusal.map(|failure| *failure).or(shown.last_attempt_failure),
         next_attempt_schedule_time: shown.next_attempt_schedule_time,
         execution_duration: Some(duration(if is_open { now.max(began) } else { row.close_time } - began)),
         cancellation_info: shown.cancellation_info.map(cancellation),
