@@ -8,6 +8,7 @@ declare -A CONDA_PACKAGES=(
   [deploy]="kubernetes-server=1.34.3 kubernetes-client=1.34.3 kubernetes-helm=4.2.0 etcd=3.4.16"
   [manual]="temporalio-cli=1.7.0"
   [migration]="temporalio-cli=1.7.0"
+  [platforms]="rust=1.94.0 rust-std-aarch64-apple-darwin=1.94.0 rust-std-aarch64-unknown-linux-gnu=1.94.0"
 )
 
 # Debian's packages, by step, as PROGRAM:PACKAGE. They are installed on the machine if the program is missing.
@@ -29,6 +30,7 @@ declare -A PYTHON_REQUIREMENTS=(
   [migration]="tests/requirements.txt"
   [mypy]="scripts/requirements-lint.txt tests/web/requirements.txt"
   [pages]="tests/requirements.txt tests/web/requirements.txt"
+  [platforms]="scripts/requirements-platforms.txt"
   [ruff]="scripts/requirements-lint.txt"
 )
 

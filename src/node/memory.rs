@@ -8,6 +8,8 @@ use fs_err::read_to_string;
 
 /// Memory limit to assume if the system does not report one.
 const UNKNOWN_BYTES: usize = 4 << 30;
+/// A smaller node returns freed memory to the system at once, which costs CPU. The allocator would keep up to 100 MiB for a second.
+const SMALL_BYTES: usize = 1 << 30;
 /// An almost empty replica takes up to 4 MiB while shards are split, and replicas may have half of the memory.
 const BYTES_PER_REPLICA: usize = 8 << 20;
 
@@ -27,6 +29,9 @@ impl Shares {
             configured => configured,
         };
         tracing::info!(limit_mib = limit >> 20, "memory");
+        if limit < SMALL_BYTES {
+            mimalloc::option_set(mimalloc::sys::mi_option_purge_delay, 0);
+        }
         let shares = Self::divide(limit.max(MEMORY_BYTES_MIN), &config.storage, config.data_shards);
         if limit < MEMORY_BYTES_MIN || stored_bytes(&shares.storage, config.data_shards) > limit / 2 {
             let limit_mib = limit >> 20;

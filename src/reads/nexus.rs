@@ -104,7 +104,7 @@ pub fn describe(
         reason: row.cancel.map(|asked| asked.reason).unwrap_or_default(),
     };
     // The attempt that has failed the operation is its last one.
-    let is_refused = row.status() == NexusOperationExecutionStatus::Failed && shown.operation_token.is_empty();
+    let is_refused = row.status == NexusOperationExecutionStatus::Failed as i32 && shown.operation_token.is_empty();
     let refusal = row.outcome.as_ref().filter(|_| is_refused).and_then(|outcome| result(outcome.kind.clone()?).err());
     let info = NexusOperationExecutionInfo {
         operation_id: row.operation_id,

@@ -54,8 +54,10 @@ pub struct Memory {
     joined: Arc<Pool>,
     /// The memory of which all these are fractions.
     pub bytes: usize,
-    /// Limits how many requests may wait for memory. Further requests are refused.
+    /// Limit how many large and how many small requests may wait for memory. Further requests are refused. Large ones get fewer
+    /// places, because every connection may buffer a stream window for each.
     waiting: Semaphore,
+    waiting_small: Semaphore,
     pub(super) windows: Windows,
 }
 
@@ -73,7 +75,7 @@ impl Memory {
     /// copied several times on its way to the disk.
     pub fn new(bytes: usize) -> Self {
         let stream = (bytes / 4096).clamp(LARGE_BYTES, STREAM_WINDOW_BYTES_MAX);
-        let waiting = (bytes / 16 / stream).clamp(1, WAITING_MAX);
+        let waiting = (bytes / 64 / stream).clamp(1, WAITING_MAX);
         let window = |bytes: usize| u32::try_from(bytes).expect("the limits keep it below 2 GiB");
         Self {
             clients: Pool::new(bytes / 64),
@@ -87,6 +89,7 @@ impl Memory {
             joined: Pool::new(bytes / 64),
             bytes,
             waiting: Semaphore::new(waiting),
+            waiting_small: Semaphore::new((bytes / 16 / LARGE_BYTES).clamp(1, WAITING_MAX)),
             windows: Windows { stream: window(stream), connection: window((waiting + 4) * stream) },
         }
     }

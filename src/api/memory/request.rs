@@ -74,11 +74,12 @@ impl Memory {
     }
 
     pub(super) async fn wait(&self, method: &str, bytes: usize, deadline: Instant) -> Result<Reservation, ApiError> {
+        let places = if bytes < LARGE_BYTES { &self.waiting_small } else { &self.waiting };
         let (pool, bytes) = self.pool_of(method, bytes);
         if let Some(reservation) = pool.try_reserve(bytes) {
             return Ok(reservation);
         }
-        let _place = self.waiting.try_acquire().map_err(|_| refused())?;
+        let _place = places.try_acquire().map_err(|_| refused())?;
         reserve(pool, bytes, deadline).await
     }
 }
