@@ -8,7 +8,7 @@ declare -A CONDA_PACKAGES=(
   [deploy]="kubernetes-server=1.34.3 kubernetes-client=1.34.3 kubernetes-helm=4.2.0 etcd=3.4.16"
   [manual]="temporalio-cli=1.7.0"
   [migration]="temporalio-cli=1.7.0"
-  [platforms]="rust=1.94.0 rust-std-aarch64-apple-darwin=1.94.0 rust-std-aarch64-unknown-linux-gnu=1.94.0"
+  [platforms]="rust=1.96.0 rust-src=1.96.0"
 )
 
 # Debian's packages, by step, as PROGRAM:PACKAGE. They are installed on the machine if the program is missing.

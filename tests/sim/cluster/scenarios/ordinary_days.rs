@@ -56,12 +56,13 @@ pub async fn volumes_come_late() {
         machines::copy(&image_of(node), &data_dir(node));
     }
     seconds(5).await;
-    // Its old data is refused, or has lost its place while the node waited to replace it.
-    let is_outdated = |why: &str| why.contains("has written") || late.len() == 1 && why.contains("was removed");
-    if machines::exit_of(late[0]).is_some_and(|why| is_outdated(&why)) {
-        world::count("refused starts");
-        machines::remove(&data_dir(late[0]));
-        world::with(|world| world.machine(late[0]).exit.take());
+    // A node's old data is refused, or has lost its place because the volume came just after the node had given up waiting.
+    for &node in late {
+        if machines::exit_of(node).is_some_and(|why| why.contains("has written") || why.contains("was removed")) {
+            world::count("refused starts");
+            machines::remove(&data_dir(node));
+            world::with(|world| world.machine(node).exit.take());
+        }
     }
     seconds(15).await;
     bring_up(&site).await;
