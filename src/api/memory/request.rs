@@ -16,7 +16,7 @@ use super::{LARGE_BYTES, Memory, Pool, REQUEST_BYTES, Reservation, refused, rese
 use crate::compression::PREFIX_BYTES;
 use crate::errors::ApiError;
 
-/// Time limit for a large request to get its memory reservation and arrive in full.
+/// Time limit for a request to get its memory reservation and arrive in full.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Memory {
@@ -36,17 +36,22 @@ impl Memory {
         };
         let decoded =
             |message: &Incoming| if is_compressed { message.gzip_size().clamp(length, bytes_max) } else { length };
+        let deadline = Instant::now() + TIMEOUT;
         let reservation = if length < LARGE_BYTES {
-            message.read(PREFIX_BYTES + length).await?;
-            self.wait(method, decoded(&message), Instant::now() + TIMEOUT).await?
+            if message.received.len() < PREFIX_BYTES + length {
+                // Thousands of messages may be arriving at once, so each counts meanwhile: in its pool, or else as waiting.
+                let (pool, bytes) = self.pool_of(method, length);
+                let counted = pool.try_reserve(bytes);
+                let _place =
+                    counted.is_none().then(|| self.waiting_small.try_acquire()).transpose().map_err(|_| refused())?;
+                message.read_until(deadline, PREFIX_BYTES + length).await?;
+            }
+            self.wait(method, decoded(&message), deadline).await?
         } else {
             // gzip stores the uncompressed size in its trailer, so a compressed message reserves the maximum until it
             // has arrived.
-            let deadline = Instant::now() + TIMEOUT;
             let mut reservation = self.wait(method, if is_compressed { bytes_max } else { length }, deadline).await?;
-            timeout_at(deadline, message.read(PREFIX_BYTES + length))
-                .await
-                .map_err(|_| ApiError::DeadlineExceeded)??;
+            message.read_until(deadline, PREFIX_BYTES + length).await?;
             reservation.shrink_to(decoded(&message));
             reservation
         };
@@ -106,6 +111,10 @@ impl Incoming {
             self.received = buffer.freeze();
         }
         Ok(())
+    }
+
+    async fn read_until(&mut self, deadline: Instant, bytes: usize) -> Result<(), Status> {
+        timeout_at(deadline, self.read(bytes)).await.map_err(|_| ApiError::DeadlineExceeded)?
     }
 
     async fn next(&mut self) -> Result<Option<Bytes>, Status> {
@@ -230,6 +239,18 @@ mod tests {
             }
             assert!((1..=MEMORY / 4 / 50_000).contains(&(held.len() - before)), "{method}");
         }
+    }
+
+    #[tokio::test]
+    async fn small_requests_count_while_they_arrive() {
+        let (memory, small) = (Memory::new(MEMORY), framed(false, &vec![0; 50_000]));
+        let begun = || Body::new(StreamBody::new(frames(&small[..100], 100).chain(stream::pending())));
+        let mut arriving = Vec::from_iter((0..1000).map(|_| Box::pin(memory.receive(START, begun(), BYTES_MAX))));
+        let mut held = 0;
+        for call in &mut arriving {
+            held += usize::from(poll!(call).is_pending());
+        }
+        assert!((1..MEMORY / 10 / 50_000).contains(&held), "{held}");
     }
 
     #[tokio::test(start_paused = true)]
