@@ -10,6 +10,8 @@ use fs_err::read_to_string;
 const UNKNOWN_BYTES: usize = 4 << 30;
 /// A smaller node returns freed memory to the system at once, which costs CPU. The allocator would keep up to 100 MiB for a second.
 const SMALL_BYTES: usize = 1 << 30;
+/// What a node takes beside its caches and calls: the pages of its program, its threads, and what the allocator cannot reuse.
+const FIXED_BYTES: usize = 128 << 20;
 /// An almost empty replica takes up to 4 MiB while shards are split, and replicas may have half of the memory.
 const BYTES_PER_REPLICA: usize = 8 << 20;
 
@@ -40,11 +42,11 @@ impl Shares {
         shares
     }
 
-    /// Divides `limit` bytes. Store sizes left at their defaults shrink until they fit into a sixth of the limit.
+    /// Divides `limit` bytes. Store sizes left at their defaults shrink until they fit into a sixth of what is not fixed.
     /// Explicitly configured sizes are kept, and anything above that sixth is taken from the API's share.
     fn divide(limit: usize, configured: &StorageConfig, data_shards: u32) -> Self {
-        let defaults = StorageConfig::default();
-        let percent = (limit / 6 / (stored_bytes(&defaults, data_shards) / 100)).min(100);
+        let (defaults, rest) = (StorageConfig::default(), limit - FIXED_BYTES);
+        let percent = (rest / 6 / (stored_bytes(&defaults, data_shards) / 100)).min(100);
         let fit = |size: fn(&StorageConfig) -> usize, least: usize| match size(configured) == size(&defaults) {
             true => (size(&defaults) * percent / 100).max(least),
             false => size(configured),
@@ -55,9 +57,9 @@ impl Shares {
             log_tail_bytes: fit(|storage| storage.log_tail_bytes, 1 << 20),
             ..configured.clone()
         };
-        let excess = stored_bytes(&storage, data_shards).saturating_sub(limit / 6);
+        let excess = stored_bytes(&storage, data_shards).saturating_sub(rest / 6);
         Self {
-            api: limit.saturating_sub(excess).max(MEMORY_BYTES_MIN),
+            api: rest.saturating_sub(excess).max(MEMORY_BYTES_MIN - FIXED_BYTES),
             storage,
             replicas_max: limit / BYTES_PER_REPLICA,
         }
@@ -134,8 +136,8 @@ mod tests {
     fn default_sizes_shrink_and_configured_ones_stay() {
         let defaults = StorageConfig::default();
         assert_eq!(
-            Shares::divide(1 << 30, &defaults, 3),
-            Shares { storage: defaults.clone(), api: 1 << 30, replicas_max: 128 }
+            Shares::divide((1 << 30) + FIXED_BYTES, &defaults, 3),
+            Shares { storage: defaults.clone(), api: 1 << 30, replicas_max: 144 }
         );
         let small = Shares::divide(512 << 20, &defaults, 3);
         assert!(stored_bytes(&small.storage, 3) <= (512 << 20) / 6, "{small:?}");
