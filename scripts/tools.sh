@@ -20,7 +20,7 @@ declare -A DEBIAN_PACKAGES=(
   [manual]="curl:curl jq:jq ip:iproute2"
   [pages]="nginx:nginx-light"
 )
-command -v google-chrome >/dev/null || DEBIAN_PACKAGES[pages]+=" chromium:chromium"
+command -v google-chrome >/dev/null || DEBIAN_PACKAGES[pages]+=" chromium-headless-shell:chromium-headless-shell"
 
 # Python's packages, by step. mypy needs Playwright, because scripts/web_latency.py imports it.
 declare -A PYTHON_REQUIREMENTS=(

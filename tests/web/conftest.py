@@ -90,7 +90,7 @@ def nginx(tmp_path_factory):
 @pytest.fixture(scope="session")
 def browser():
     with sync_playwright() as playwright:
-        program = shutil.which("chromium") or shutil.which("google-chrome")
+        program = shutil.which("chromium-headless-shell") or shutil.which("google-chrome")
         yield playwright.chromium.launch(executable_path=program, args=FLAGS)
 
 

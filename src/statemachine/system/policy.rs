@@ -20,6 +20,8 @@ pub type Sections = BTreeMap<String, String>;
 pub const STORAGES: [&str; 2] = ["backup", "archive"];
 /// Maximum size of the sections of one file, and of those in force.
 pub const BYTES_MAX: usize = 64 << 10;
+/// Far more sections than the configuration has.
+const COMMANDED_MAX: usize = 32;
 
 pub fn decide(ctx: &mut Context<'_, '_>, op: &PolicyOp) -> Decided<answer::Kind> {
     let Some(mut cluster) = tables::cluster(ctx.txn)? else { return refuse("there is no cluster yet") };
@@ -36,6 +38,7 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: &PolicyOp) -> Decided<answer::Kind>
         policy_op::Kind::HasStandby(has_standby) => policy.has_standby = *has_standby,
     }
     policy.sections.retain(|_, text| !text.is_empty());
+    policy.commanded.truncate(COMMANDED_MAX);
     check_size(&policy.sections)?;
     if policy.sections != before {
         policy.version = policy.version.saturating_add(1);
@@ -59,13 +62,15 @@ fn declare(policy: &mut Policy, file: &DeclareFile, members: usize) -> Result<()
     policy.founders.retain(|node| *node != file.node_id);
     policy.has_standby |= is_founder && file.has_standby;
     for (name, text) in &file.sections {
-        let is_edit = earlier.as_ref().map(|earlier| earlier.sections.get(name)).is_some_and(|before| {
-            before != Some(text) && policy.sections.get(name).is_none_or(|in_force| Some(in_force) == before)
-        });
+        let is_edit = earlier.as_ref().is_some_and(|earlier| earlier.sections.get(name) != Some(text));
         let votes = Vec::from_iter(policy.files.values().filter_map(|file| file.sections.get(name)));
         let is_agreed = votes.len() > members / 2 && votes.iter().all(|vote| *vote == text);
         let has_majority = votes.iter().filter(|vote| **vote == text).count() > members / 2;
-        if (is_edit && is_agreed) || (is_founder && (has_majority || !policy.sections.contains_key(name))) {
+        if is_agreed && policy.sections.get(name).map_or("", String::as_str) == text {
+            policy.commanded.retain(|other| other != name);
+        }
+        let may_edit = is_edit && is_agreed && !policy.commanded.contains(name);
+        if may_edit || (is_founder && (has_majority || !policy.sections.contains_key(name))) {
             policy.sections.insert(name.clone(), text.clone());
         }
     }
@@ -78,6 +83,13 @@ fn replace(policy: &mut Policy, put: &PutPolicy) -> Result<(), Reject> {
     if put.replaces != policy.version && !is_repeat {
         return Err(Reject::new(code::ABORTED, "the policy has changed meanwhile; try again"));
     }
+    // A restore gives its first file's sections this way, before any file is declared.
+    let is_in_no_file = |name: &&String| {
+        !policy.files.is_empty()
+            && policy.files.values().all(|file| file.sections.get(*name) != put.sections.get(*name))
+    };
+    policy.commanded.retain(|name| !put.sections.contains_key(name));
+    policy.commanded.extend(put.sections.keys().filter(is_in_no_file).cloned());
     policy.sections.extend(put.sections.clone());
     // The file of a founder that has been down must not undo the operator's word.
     policy.founders.clear();
@@ -137,6 +149,10 @@ mod tests {
         assert!(replace(&mut policy, &put(7, "b")).is_ok() && replace(&mut policy, &put(7, "c")).is_err());
         for auth in [Some("a"), Some("c"), None] {
             assert!((1..=3).all(|node| declared(&mut policy, 3, node, auth).as_deref() == Some("b")));
+        }
+        for auth in ["b", "d"] {
+            let after = [1, 2, 3].map(|node| declared(&mut policy, 3, node, Some(auth)));
+            assert_eq!(after[2].as_deref(), Some(auth), "files that have caught up count again");
         }
     }
 }
