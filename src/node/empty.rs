@@ -113,7 +113,18 @@ impl Waiter<'_> {
                 return Ok((stored_id(self.config)?, Start::Join));
             }
             let kept = self.unused_identity()?;
-            match self.look(kept.clone()).await {
+            // A request to replace this node may wait for a quorum, and must not outlast the arrival of its volume.
+            let is_mounted = async {
+                while !identity::has_replicas(directory).is_ok_and(|has_replicas| has_replicas) {
+                    sleep(RETRY_DELAY).await;
+                }
+            };
+            let looked = tokio::select! {
+                biased;
+                () = is_mounted => continue,
+                looked = self.look(kept.clone()) => looked,
+            };
+            match looked {
                 Ok(_) if identity::has_replicas(directory)? => continue,
                 Ok((node_id, start)) => {
                     self.phase.send_replace(Phase::Running);

@@ -56,13 +56,10 @@ pub async fn volumes_come_late() {
         machines::copy(&image_of(node), &data_dir(node));
     }
     seconds(5).await;
-    // A node's old data is refused, or has lost its place because the volume came just after the node had given up waiting.
-    for &node in late {
-        if machines::exit_of(node).is_some_and(|why| why.contains("has written") || why.contains("was removed")) {
-            world::count("refused starts");
-            machines::remove(&data_dir(node));
-            world::with(|world| world.machine(node).exit.take());
-        }
+    if machines::exit_of(late[0]).is_some_and(|why| why.contains("has written")) {
+        world::count("refused starts");
+        machines::remove(&data_dir(late[0]));
+        world::with(|world| world.machine(late[0]).exit.take());
     }
     seconds(15).await;
     bring_up(&site).await;
