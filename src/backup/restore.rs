@@ -191,7 +191,7 @@ fn first_policy(config: &Config, options: RestoreOptions<'_>, system: &Rebuild) 
     let original = tables::cluster(&system.rows())?.and_then(|cluster| cluster.policy).unwrap_or_default();
     let (mut sections, mut lacking) = (config.policy(), Sections::new());
     let keeps_auth = !options.frozen && !sections.contains_key("auth");
-    for (name, text) in original.sections {
+    for (name, text) in original.sections.clone() {
         // A file from before a command does not undo it.
         let is_unchanged = |own: &String| original.files.values().any(|file| file.sections.get(&name) == Some(own));
         match sections.get(&name).filter(|own| !own.is_empty()) {
@@ -202,7 +202,10 @@ fn first_policy(config: &Config, options: RestoreOptions<'_>, system: &Rebuild) 
             None => {}
         }
     }
-    Ok((Kind::Policy(PolicyOp { kind: Some(policy_op::Kind::Put(PutPolicy { replaces: 0, sections })) }), lacking))
+    let mut commanded = original.commanded;
+    commanded.retain(|name| sections.get(name) == original.sections.get(name));
+    let put = PutPolicy { replaces: 0, sections, commanded };
+    Ok((Kind::Policy(PolicyOp { kind: Some(policy_op::Kind::Put(put)) }), lacking))
 }
 
 fn refuse_successor(successor: Option<String>) -> anyhow::Result<()> {

@@ -43,7 +43,7 @@ impl Policy {
         }
         let ends = check(&stored.sections, &sections)?;
         self.confirm.ask(&(difference(&stored.sections, &sections) + &ends))?;
-        let put = Some(PutPolicy { replaces: stored.version, sections });
+        let put = Some(PutPolicy { replaces: stored.version, sections, ..Default::default() });
         client.change_policy(ChangePolicyRequest { put }).await.map_err(refusal)?;
         output.result("all running nodes follow the new policy")
     }

@@ -89,7 +89,9 @@ fn replace(policy: &mut Policy, put: &PutPolicy) -> Result<(), Reject> {
             && policy.files.values().all(|file| file.sections.get(*name) != put.sections.get(*name))
     };
     policy.commanded.retain(|name| !put.sections.contains_key(name));
-    policy.commanded.extend(put.sections.keys().filter(is_in_no_file).cloned());
+    policy
+        .commanded
+        .extend(put.sections.keys().filter(|name| is_in_no_file(name) || put.commanded.contains(name)).cloned());
     policy.sections.extend(put.sections.clone());
     // The file of a founder that has been down must not undo the operator's word.
     policy.founders.clear();
@@ -142,9 +144,25 @@ mod tests {
     }
 
     #[test]
+    fn a_command_outlasts_a_restore() {
+        let mut policy = Policy::default();
+        let put =
+            PutPolicy { replaces: 0, sections: [("auth".into(), "b".into())].into(), commanded: vec!["auth".into()] };
+        replace(&mut policy, &put).expect("it is the first");
+        assert_eq!(
+            ["a", "c"].map(|auth| declared(&mut policy, 1, 1, Some(auth))),
+            [Some("b".into()), Some("b".into())]
+        );
+    }
+
+    #[test]
     fn no_file_undoes_a_command() {
         let mut policy = founded([Some("a"); 3]);
-        let put = |replaces, text: &str| PutPolicy { replaces, sections: [("auth".into(), text.into())].into() };
+        let put = |replaces, text: &str| PutPolicy {
+            replaces,
+            sections: [("auth".into(), text.into())].into(),
+            commanded: Vec::new(),
+        };
         replace(&mut policy, &put(0, "b")).expect("it has this version");
         assert!(replace(&mut policy, &put(7, "b")).is_ok() && replace(&mut policy, &put(7, "c")).is_err());
         for auth in [Some("a"), Some("c"), None] {

@@ -126,7 +126,7 @@ pub fn change_policy(world: &mut World, random: &mut Random) -> Checked {
     let sections = [(random.one_of(["auth", "backup"]).into(), random.one_of(["", "a", "b"]).into())].into();
     let kind = match random.index(4) {
         0 => policy_op::Kind::HasStandby(random.percent(50)),
-        1 => policy_op::Kind::Put(PutPolicy { replaces: random.one_of([0, 1, 2]), sections }),
+        1 => policy_op::Kind::Put(PutPolicy { replaces: random.one_of([0, 1, 2]), sections, ..Default::default() }),
         _ => policy_op::Kind::Declare(DeclareFile { node_id: any_id(world, random)?, sections, has_standby: false }),
     };
     call(world, random, Kind::Policy(PolicyOp { kind: Some(kind) }))

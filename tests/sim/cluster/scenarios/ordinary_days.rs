@@ -79,7 +79,11 @@ pub async fn policy_changes() {
     eventually(90, "progress", async || {
         let mut admin = admin(pick(&site.nodes));
         let stored = within(10, admin.get_policy(GetPolicyRequest {})).await.map_err(|error| error.to_string())?;
-        let put = PutPolicy { replaces: stored.version, sections: Config::parse(&text).expect("it is valid").policy() };
+        let put = PutPolicy {
+            replaces: stored.version,
+            sections: Config::parse(&text).expect("it is valid").policy(),
+            ..Default::default()
+        };
         within(30, admin.change_policy(ChangePolicyRequest { put: Some(put) })).await.map_err(|error| error.to_string())
     })
     .await;
