@@ -87,8 +87,15 @@ impl Cluster for ClusterService {
         use peer::read_index_response::Outcome;
 
         use crate::routing::router::Attempt;
-        let outcome = match self.server.groups.group(request.into_inner().shard) {
+        let peer::ReadIndexRequest { shard, node, vote } = request.into_inner();
+        let outcome = match self.server.groups.group(shard) {
             None => Outcome::NotLeader(not_leader(None)),
+            Some(group)
+                if let Some(vote) = &vote
+                    && let Some(index) = group.read_index_with(node, vote).await =>
+            {
+                Outcome::Committed(index)
+            }
             Some(group) => match self.server.router.read_index_here(&group).await {
                 Attempt::Done(index) => Outcome::Index(index),
                 Attempt::NotLeader(leader) => Outcome::NotLeader(not_leader(leader)),

@@ -92,10 +92,15 @@ impl DeferredCommit {
 
     /// Records that the leader that appended this node's entry has also committed it.
     pub(super) fn note(&self, committed: RaftLogId, slots: Slots) -> Option<Request> {
+        self.hold(committed);
         let mut state = self.lock();
         raise(&mut state.last_own, slots, committed.index);
-        state.hold(committed, RaftVote { leader_id: committed.leader_id, committed: true });
         state.has_readers(slots).then(|| state.wait_for(committed.index))?
+    }
+
+    /// Records that the leader that appended an entry has also committed it.
+    pub(super) fn hold(&self, committed: RaftLogId) {
+        self.lock().hold(committed, RaftVote { leader_id: committed.leader_id, committed: true });
     }
 
     pub(super) fn last_own(&self, slots: Slots) -> u64 {

@@ -9,11 +9,11 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use everstep_base::boxed;
 use everstep_base::quorum::has_quorum;
+use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::errors::{ClientWriteError, ForwardToLeader, LinearizableReadError, RaftError};
+use openraft::errors::{ClientWriteError, ForwardToLeader, RaftError};
 use openraft::impls::{EmptyNode, ProgressResponder};
 use openraft::raft::ClientWriteResponse;
-use openraft::{ChangeMembers, ReadPolicy};
 use proto::everstep::admin::v1::AppliedHash;
 use statemachine::{Format, op};
 use tokio::sync::watch;
@@ -207,36 +207,13 @@ impl Group {
 
     /// Returns whether this is a leader that steps down. New entries and read barriers would keep its followers from an election,
     /// as heartbeats do.
-    fn must_be_silent(&self) -> bool {
+    pub(super) fn must_be_silent(&self) -> bool {
         self.is_stepping_down.load(Ordering::Relaxed) && self.is_leader()
     }
 
     /// Returns the leader to try instead. A leader that refuses because it has no quorum does not name itself.
-    fn other_leader(&self, forward: &ForwardToLeader<TypeConfig>) -> Option<u64> {
+    pub(super) fn other_leader(&self, forward: &ForwardToLeader<TypeConfig>) -> Option<u64> {
         forward.leader_id.filter(|leader| *leader != self.node)
-    }
-
-    /// Returns the index that a replica must have applied to show every write acknowledged before this call (Raft's ReadIndex).
-    /// Only a leader can answer: a quorum must confirm in a round of heartbeats that it still leads. Concurrent calls share a round.
-    #[boxed]
-    pub async fn read_index(&self) -> Result<u64, ReadError> {
-        if cfg!(feature = "bug-lease-read-no-guard") && self.is_leader() {
-            // Planted bug: a node that believes it leads answers without a quorum.
-            return Ok(self.applied.borrow().map_or(0, |applied| applied.index));
-        }
-        if self.must_be_silent() {
-            return Err(ReadError::NotLeader { leader: None });
-        }
-        let read = self.raft.get_read_linearizer(ReadPolicy::ReadIndex);
-        match tokio::time::timeout(self.config.propose_timeout, read).await {
-            Err(_) => Err(ReadError::NoQuorum),
-            Ok(Ok(linearizer)) => Ok(linearizer.read_log_id().index()),
-            Ok(Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward)))) => {
-                Err(ReadError::NotLeader { leader: self.other_leader(&forward) })
-            }
-            Ok(Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_)))) => Err(ReadError::NoQuorum),
-            Ok(Err(RaftError::Fatal(fatal))) => Err(ReadError::Stopped { why: fatal.to_string() }),
-        }
     }
 
     /// Waits until this replica has applied `index`.

@@ -13,7 +13,7 @@
 //! **Writes.** The leader appends a proposal to its log and sends it to the followers. It is committed once a majority of the voters
 //! has it on disk, and `Group::propose` returns once the leader has applied it.
 //!
-//! **Reads** use Raft's ReadIndex. `Group::read_index` makes the leader confirm with a quorum, in one round of heartbeats, that it still
+//! **Reads** use Raft's ReadIndex. In `read_index`, the leader has a quorum confirm that it still
 //! leads, and returns its commit index. A reader waits until a replica has applied that index (`wait_applied`) and then reads a
 //! `read_view` of the rows.
 //!
@@ -61,6 +61,7 @@ mod network;
 mod options;
 mod outbound;
 mod purge;
+mod read_index;
 mod rebuild;
 mod recent_commits;
 mod recent_rows;

@@ -1,4 +1,4 @@
-//! Tests that responses which followers sent before a read began do not confirm that read.
+//! Tests that only what followers say after a read began confirms that read.
 
 use std::time::Duration;
 
@@ -36,4 +36,21 @@ async fn late_answers_do_not_confirm_a_read_at_a_replaced_leader() {
     };
     let (read, ()) = tokio::join!(old.group.read_index(), deliver);
     assert!(read.is_err(), "the old leader reads at {read:?}, but entry {acknowledged} was acknowledged before");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_followers_vote_confirms_only_the_leader_that_it_follows() {
+    let mut cluster = Cluster::start(3, RaftConfig::default()).await;
+    let index = cluster.propose("first").await;
+    cluster.all_equal_at(index).await;
+    let leader = cluster.leader().await;
+    let old = cluster.nodes.remove(&leader).expect("it runs");
+    let follower = *cluster.nodes.keys().next().expect("there are two");
+    let vote = |cluster: &Cluster| cluster.nodes[&follower].group.vote().expect("it has voted");
+    assert_eq!(old.group.read_index_with(follower, &vote(&cluster)).await, Some(index));
+    assert_eq!(old.group.read_index_with(9, &vote(&cluster)).await, None, "node 9 is no voter");
+
+    cluster.proxies.isolate(leader, true);
+    cluster.propose("at the new leader").await;
+    assert_eq!(old.group.read_index_with(follower, &vote(&cluster)).await, None);
 }

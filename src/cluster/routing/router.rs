@@ -359,8 +359,16 @@ impl Router {
         use peer::read_index_response::Outcome;
         let Ok(mut client) = self.directory.peers.client(leader) else { return Attempt::NotLeader(None) };
         metrics::counter!("everstep_peer_requests_total", "kind" => "read").increment(1);
-        match client.read_index(peer::ReadIndexRequest { shard }).await.map(|response| response.into_inner().outcome) {
+        let vote = self.groups.group(shard).and_then(|group| group.vote());
+        let request = peer::ReadIndexRequest { shard, node: self.directory.this_node(), vote };
+        match client.read_index(request).await.map(|response| response.into_inner().outcome) {
             Ok(Some(Outcome::Index(index))) => Attempt::Done(index),
+            Ok(Some(Outcome::Committed(index))) => {
+                if let Some((group, vote)) = self.groups.group(shard).zip(vote) {
+                    group.note_read_index(&vote, index);
+                }
+                Attempt::Done(index)
+            }
             Ok(Some(Outcome::NotLeader(other))) => Attempt::NotLeader((other.leader > 0).then_some(other.leader)),
             Ok(Some(Outcome::Unavailable(why))) => Attempt::Unknown(why),
             Ok(None) => Attempt::Unknown(format!("node {leader} sent an empty answer")),
