@@ -25,8 +25,6 @@ use super::service::{Matching, Registered};
 use super::types::Task;
 use super::wire;
 
-/// Interval for checking whether a queue's home has moved, as a fallback to the leader change notifications.
-const HOME_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay before the next try when the home is unreachable, or does not know yet that it is the home.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Interval for checking whether a proposal still needs a reserved poller.
@@ -124,10 +122,9 @@ impl Matching {
 
     /// Waits until the queue's home is no longer `known`.
     pub(super) async fn wait_for_home_move(&self, queue: &QueueKey, known: Option<u64>) {
+        // The sender lives as long as `self`.
         let mut moves = self.home_moves();
-        while self.shared.topology.home(queue) == known {
-            let _moved_or_due = timeout(HOME_CHECK_INTERVAL, moves.changed()).await;
-        }
+        while self.shared.topology.home(queue) == known && moves.changed().await.is_ok() {}
     }
 
     /// Sends one `PollTask` RPC for the poller. Returns when the RPC has ended and the poller is not reserved, so that
