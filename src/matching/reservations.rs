@@ -244,10 +244,17 @@ impl Core {
         }
     }
 
-    /// Makes a reservation's poll return empty, so that its worker polls again.
+    /// Makes a reservation's poll return empty, so that its worker polls again. A workflow task then waits for that poll, because
+    /// returning it would add a timeout to the history.
     pub(super) fn end_reserved_poll(&mut self, now: i64, reservation: u64) {
-        if let Some(&Reserved { holder: Holder::Parked(id), .. }) = self.reservations.get(&reservation) {
-            self.serve(now, id, Delivery::Empty);
+        let Some(&Reserved { holder: Holder::Parked(id), .. }) = self.reservations.get(&reservation) else { return };
+        let worker = self.pollers[&id].poller.clone();
+        self.serve(now, id, Delivery::Empty);
+        if let Some(reserved) = self.reservations.get_mut(&reservation)
+            && reserved.queue.task_type == TaskType::Workflow
+            && self.queues.get_mut(&reserved.queue).is_some_and(|queue| queue.expected_polls.expect(now, &worker))
+        {
+            reserved.holder = Holder::Expected(worker.into());
         }
     }
 

@@ -78,22 +78,28 @@ impl ExpectedPolls {
     /// Counts a local poll towards its worker's forecast, when the poll gets a task or is reserved. `waited` is how
     /// long the poll had waited, ns.
     pub(super) fn count_served(&mut self, now: i64, poller: &op::Poller, waited: i64) {
-        if waited > COUNTED_WAIT_MAX {
-            return;
-        }
-        if let Some(worker) = self.find(poller) {
+        if waited <= COUNTED_WAIT_MAX
+            && let Some(worker) = self.track(now, poller)
+        {
             worker.forecast.count_poll(now);
-            return;
         }
-        if self.workers.len() >= WORKERS_MAX {
-            self.workers.retain(|worker| !worker.is_idle() || worker.available(now) > 0);
-        }
-        if self.workers.len() < WORKERS_MAX {
+    }
+
+    /// Reserves the next poll of a worker whose last one has just returned empty. Returns false if the queue has too many workers.
+    pub(super) fn expect(&mut self, now: i64, poller: &op::Poller) -> bool {
+        self.track(now, poller).map(|worker| worker.reserved += 1).is_some()
+    }
+
+    /// Returns a poll's worker, which is added if there is room.
+    fn track(&mut self, now: i64, poller: &op::Poller) -> Option<&mut Worker> {
+        if self.find(poller).is_none() {
+            if self.workers.len() >= WORKERS_MAX {
+                self.workers.retain(|worker| !worker.is_idle() || worker.available(now) > 0);
+            }
             let poller = op::Poller { request_id: String::new(), ..poller.clone() };
-            let mut worker = Worker { poller, ..Worker::default() };
-            worker.forecast.count_poll(now);
-            self.workers.push(worker);
+            self.workers.extend((self.workers.len() < WORKERS_MAX).then(|| Worker { poller, ..Worker::default() }));
         }
+        self.find(poller)
     }
 
     fn find(&mut self, poller: &op::Poller) -> Option<&mut Worker> {

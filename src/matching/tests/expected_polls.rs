@@ -267,3 +267,14 @@ fn polls_are_expected_only_for_workflow_tasks_at_a_home_without_a_backlog() {
     let mut bench = busy(20);
     assert_eq!(bench.core.reserve(bench.now, &bench.queue, QueueHome::Elsewhere), None);
 }
+
+#[test]
+fn a_task_whose_commit_is_late_waits_for_its_workers_next_poll() {
+    let mut bench = Bench::of_workflow_tasks();
+    bench.park("w", PollSource::Local);
+    let late = reserve(&mut bench).expect("a poll is parked").id;
+    bench.core.end_reserved_poll(bench.now, late);
+    assert!(bench.core.fulfil(bench.now, started(late)).is_ok());
+    assert_eq!(returned_tasks(&mut bench), [0; 0]);
+    assert_eq!(poll_gets(&mut bench, "w"), Some(late));
+}
