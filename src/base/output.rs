@@ -38,7 +38,7 @@ impl Output {
     pub fn print(self, text: &str, json: &Value) -> anyhow::Result<()> {
         match self.is_json() {
             true => print(&format!("{json:#}\n")),
-            false => print(&Vec::from_iter(text.split('\n').map(printable)).join("\n")),
+            false => print(&printable_lines(text)),
         }
     }
 
@@ -67,7 +67,23 @@ pub fn print(text: &str) -> anyhow::Result<()> {
 
 /// Escapes the control characters in a text from a user, which a terminal would otherwise interpret.
 pub fn printable(text: &str) -> String {
-    let escaped =
-        |letter: char| if letter.is_control() { letter.escape_debug().to_string() } else { letter.to_string() };
+    let turns_direction = |letter| matches!(letter, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    let escaped = |letter: char| match letter.is_control() || turns_direction(letter) {
+        true => letter.escape_debug().to_string(),
+        false => letter.to_string(),
+    };
     text.chars().map(escaped).collect()
+}
+
+/// Like [`printable`], for a text whose line breaks are the program's own.
+pub fn printable_lines(text: &str) -> String {
+    Vec::from_iter(text.split('\n').map(printable)).join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_name_cannot_steer_the_terminal() {
+        assert_eq!(super::printable("é\x1b[1m\n\u{202e}"), r"é\u{1b}[1m\n\u{202e}");
+    }
 }

@@ -183,7 +183,7 @@ pub fn main() -> ExitCode {
     match run(command) {
         Ok(code) => code,
         Err(error) => {
-            eprintln!("everstep: {error:#}");
+            eprintln!("everstep: {}", everstep_base::output::printable_lines(&format!("{error:#}")));
             if error.is::<node::Removed>() { ExitCode::from(REMOVED) } else { ExitCode::FAILURE }
         }
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use everstep_base::client::ApiChannel;
-use everstep_base::output::Output;
+use everstep_base::output::{Output, printable};
 use proto::temporal::api::enums::v1::BatchOperationState;
 use proto::temporal::api::workflowservice::v1::workflow_service_client::WorkflowServiceClient;
 use proto::temporal::api::workflowservice::v1::{CountWorkflowExecutionsRequest, DescribeBatchOperationRequest};
@@ -53,10 +53,12 @@ pub(super) async fn explain(
         DescribeTroubleRequest { namespace, workflow_id: workflow_id.clone(), run_id: run_id.unwrap_or_default() };
     let found = client(&connection).await?.describe_trouble(request).await.map_err(refusal)?.into_inner();
     let status = pascal_case(found.status().as_str_name(), "WORKFLOW_EXECUTION_STATUS_");
-    let lines = found.sentences.iter().map(|it| format!("{} {}\n", if it.is_trouble { "!" } else { "-" }, it.text));
+    let lines =
+        found.sentences.iter().map(|it| format!("{} {}\n", if it.is_trouble { "!" } else { "-" }, printable(&it.text)));
     let text = format!(
-        "{workflow_id} ({}, run {}) is {status}.\n{}",
-        found.workflow_type,
+        "{} ({}, run {}) is {status}.\n{}",
+        printable(&workflow_id),
+        printable(&found.workflow_type),
         found.run_id,
         String::from_iter(lines)
     );
@@ -101,7 +103,7 @@ fn group_text(group: &Group) -> String {
     );
     let more =
         group.count.checked_sub(rows.len() as u64).filter(|more| *more > 0).map(|more| format!("  and {more} more\n"));
-    format!("{} ({}):\n{}{}", group.text, group.count, table(&rows), more.unwrap_or_default())
+    format!("{} ({}):\n{}{}", printable(&group.text), group.count, table(&rows), more.unwrap_or_default())
 }
 
 #[derive(clap::Args)]
