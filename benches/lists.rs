@@ -10,11 +10,11 @@ use everstep::storage::{LogId, ReadView, Resources, StateStore, StorageConfig};
 use proto::temporal::api::common::v1::{Payload, SearchAttributes, WorkflowExecution, WorkflowType};
 use proto::temporal::api::enums::v1::{IndexedValueType, WorkflowExecutionStatus as Status};
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
-use statemachine::state::{Namespace, PostingsMade, Visible};
+use statemachine::state::{CountsMade, Namespace, PostingsMade, Visible};
 use statemachine::tables::{self, List, RunKey, VisibleKey, id_text};
 use statemachine::time::{MINUTE, SECOND, duration, timestamp};
-use statemachine::visibility::postings;
-use statemachine::{Kv, MemoryKv, Txn};
+use statemachine::visibility::{counts, postings};
+use statemachine::{Kv, Txn};
 
 const SHARDS: usize = 3;
 const RUNS: usize = 1_000_000;
@@ -71,14 +71,16 @@ fn run(number: usize, runs: usize) -> (VisibleKey, Visible) {
 
 /// Creates a shard with its part of the runs.
 fn shard(store: &StateStore, shard: usize, runs: usize) -> ReadView {
-    let empty = MemoryKv::default();
     let numbers: Vec<usize> = (0..runs).filter(|number| number % SHARDS == shard).collect();
     for (at, batch) in numbers.chunks(BATCH).enumerate() {
-        let mut txn = Txn::new(&empty);
+        let before = store.read_view();
+        let mut txn = Txn::new(&before);
         for (key, row) in batch.iter().map(|number| run(*number, runs)) {
             key.put(&mut txn, &row);
             postings::keys(&key, &row).into_iter().for_each(|posting| txn.put(posting, Vec::new()));
+            tables::add_to_count(&mut txn, &key.list, counts::group_of(&row), 1).expect("readable");
         }
+        tables::put_counts_made(&mut txn, &CountsMade { is_cleared: true, all: true, ..Default::default() });
         tables::put_postings_made(&mut txn, &PostingsMade { all: true, ..Default::default() });
         let applied = LogId { term: 1, leader: 1, index: at as u64 + 1 };
         store.write(txn.into_writes(), applied, Default::default(), 0).expect("rows are taken");

@@ -15,12 +15,14 @@ use proto::temporal::api::command::v1::{
 };
 use proto::temporal::api::common::v1::{ActivityType, WorkflowExecution, WorkflowType};
 use proto::temporal::api::enums::v1::{CommandType, EventType};
+use proto::temporal::api::failure::v1::Failure;
+use proto::temporal::api::failure::v1::failure::FailureInfo;
 use proto::temporal::api::taskqueue::v1::TaskQueue;
 use proto::temporal::api::workflowservice::v1::workflow_service_client::WorkflowServiceClient;
 use proto::temporal::api::workflowservice::v1::{
     GetWorkflowExecutionHistoryRequest, PollActivityTaskQueueRequest, PollWorkflowTaskQueueRequest,
-    PollWorkflowTaskQueueResponse, RespondActivityTaskCompletedRequest, RespondWorkflowTaskCompletedRequest,
-    StartWorkflowExecutionRequest,
+    PollWorkflowTaskQueueResponse, RespondActivityTaskCompletedRequest, RespondActivityTaskFailedRequest,
+    RespondWorkflowTaskCompletedRequest, StartWorkflowExecutionRequest,
 };
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{sleep, timeout};
@@ -108,16 +110,19 @@ async fn events(client: &mut Client, workflow_id: &str) -> Vec<EventType> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_workflow_with_one_activity_needs_four_log_entries() {
+async fn a_workflow_with_one_activity_needs_four_log_entries_and_a_retry_two() {
     let directory = testkit::tempdir();
     let (node, mut client) = node(directory.path()).await;
     let first = poll(&client, "default");
-    let activity = {
+    let [activity, retry] = [Duration::ZERO, PARKED / 2].map(|delay| {
         let mut client = client.clone();
         let request =
             PollActivityTaskQueueRequest { namespace: "default".into(), task_queue: queue(), ..Default::default() };
-        tokio::spawn(async move { client.poll_activity_task_queue(request).await.expect("a task").into_inner() })
-    };
+        tokio::spawn(async move {
+            sleep(delay).await;
+            client.poll_activity_task_queue(request).await.expect("a task").into_inner()
+        })
+    });
     sleep(PARKED).await;
     let before = entries(&node).await;
 
@@ -134,7 +139,17 @@ async fn a_workflow_with_one_activity_needs_four_log_entries() {
         ..Default::default()
     };
     complete(&mut client, task, Attributes::ScheduleActivityTaskCommandAttributes(schedule)).await;
-    let activity = activity.await.expect("no panic");
+    let task_token = activity.await.expect("no panic").task_token;
+    let before_failure = entries(&node).await;
+    let failure = Some(Failure {
+        failure_info: Some(FailureInfo::ApplicationFailureInfo(Default::default())),
+        ..Default::default()
+    });
+    let failed =
+        RespondActivityTaskFailedRequest { task_token, namespace: "default".into(), failure, ..Default::default() };
+    client.respond_activity_task_failed(failed).await.expect("it counts");
+    let activity = retry.await.expect("no panic");
+    assert_eq!((activity.attempt, entries(&node).await - before_failure), (2, 2));
     let done = RespondActivityTaskCompletedRequest {
         task_token: activity.task_token,
         namespace: "default".into(),
@@ -145,7 +160,7 @@ async fn a_workflow_with_one_activity_needs_four_log_entries() {
     let close = CompleteWorkflowExecutionCommandAttributes::default();
     complete(&mut client, task, Attributes::CompleteWorkflowExecutionCommandAttributes(close)).await;
 
-    assert_eq!(entries(&node).await - before, 4);
+    assert_eq!(entries(&node).await - before, 4 + 2);
     assert_eq!(events(&mut client, "order-1").await.last(), Some(&EventType::WorkflowExecutionCompleted));
     node.shutdown().await;
 }

@@ -44,8 +44,7 @@ impl PollerReservations {
             queues.extend(name.map(|name| key(&run.namespace_id, TaskType::Workflow, &name)));
         }
         if hints.due {
-            queues
-                .extend(self.due(shard).iter().map(|(namespace_id, name)| key(namespace_id, TaskType::Workflow, name)));
+            queues.extend(self.due(shard));
         }
         queues
     }
@@ -70,7 +69,7 @@ impl PollerReservations {
         self.matching.reserve_for_waiting(queue, &is_here).map(to_proposal)
     }
 
-    fn due(&self, shard: u32) -> Vec<(String, String)> {
+    fn due(&self, shard: u32) -> Vec<QueueKey> {
         let Some(rows) = self.directory.local(shard) else { return Vec::new() };
         due_queues(&rows, self.directory.time(shard)).unwrap_or_else(|fault| {
             tracing::error!(shard, %fault, "cannot read the deadlines");
@@ -103,16 +102,23 @@ fn to_proposal(reserved: Reservation) -> op::Reservation {
     }
 }
 
-/// Returns namespace id and queue of the workflow tasks that a Tick would create now.
-fn due_queues(rows: &dyn Kv, now: i64) -> Result<Vec<(String, String)>, Fault> {
+/// Returns the queues of the tasks that a Tick would create now.
+fn due_queues(rows: &dyn Kv, now: i64) -> Result<Vec<QueueKey>, Fault> {
     let mut queues = Vec::new();
     let mut runs = BTreeSet::new();
-    for (key, _) in DeadlineKey::due(rows, now, DUE_MAX)? {
-        if !matches!(key.kind, DeadlineKind::Timer | DeadlineKind::FirstTask) || !runs.insert(key.run) {
+    for (due, _) in DeadlineKey::due(rows, now, DUE_MAX)? {
+        let is_retry = due.kind == DeadlineKind::ActivityRetry;
+        let wakes_run = matches!(due.kind, DeadlineKind::Timer | DeadlineKind::FirstTask) && runs.insert(due.run);
+        if !is_retry && !wakes_run {
             continue;
         }
-        let row = tables::run(rows, key.run)?;
-        queues.extend(row.and_then(|row| Some((row.namespace_id.clone(), queue_of_row(row)?))));
+        let Some(run) = tables::run(rows, due.run)? else { continue };
+        let namespace_id = run.namespace_id.clone();
+        queues.extend(match is_retry {
+            true => tables::activity(rows, due.run, due.entity)?
+                .map(|activity| key(&namespace_id, TaskType::Activity, &activity.task_queue)),
+            false => queue_of_row(run).map(|name| key(&namespace_id, TaskType::Workflow, &name)),
+        });
     }
     Ok(queues)
 }

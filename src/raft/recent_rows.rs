@@ -13,7 +13,7 @@ use crate::storage::ReadView;
 /// Maximum size of each of the cache's two generations.
 const BYTES_MAX: usize = 2 << 20;
 /// The tables whose rows are usually read again soon after a write.
-const READ_AFTER_WRITE: [Table; 7] = [
+const READ_AFTER_WRITE: [Table; 8] = [
     Table::Current,
     Table::Run,
     Table::Activity,
@@ -21,9 +21,10 @@ const READ_AFTER_WRITE: [Table; 7] = [
     Table::Visible,
     Table::ShardTime,
     Table::HolderCount,
+    Table::Counts,
 ];
 /// The tables that most entries read and few write. Their rows are cached after a read too.
-const READ_OFTEN: [Table; 4] = [Table::Overrides, Table::Fence, Table::Quarantine, Table::QueueVersions];
+const READ_OFTEN: [Table; 5] = [Table::Counts, Table::Overrides, Table::Fence, Table::Quarantine, Table::QueueVersions];
 
 fn is_in(tables: &[Table], key: &[u8]) -> bool {
     key.get(2).is_some_and(|table| tables.iter().any(|known| *known as u8 == *table))

@@ -276,3 +276,21 @@ fn the_cost_of_a_lookup_depends_on_its_matches() {
         assert!(kv.rows.get() <= 40, "{query}: {} rows read for {found}", kv.rows.get());
     }
 }
+
+#[test]
+fn a_count_by_type_and_status_reads_no_execution() {
+    let namespace = namespace();
+    let plain = shards(&mut Random(7), 250, false);
+    let indexed = indexed(&plain[..1]);
+    for query in [
+        "",
+        "GROUP BY ExecutionStatus",
+        "ExecutionStatus != 'Completed' GROUP BY WorkflowType",
+        "WorkflowType STARTS_WITH 'O' AND ExecutionStatus IN ('Failed', 'Running')",
+    ] {
+        let kv = Counting { kv: &indexed[0], rows: 0.into() };
+        let counted = |kv| count(&[kv], (&namespace, List::Workflows), query, &|| true).expect("a count");
+        assert_eq!(counted(&kv as &dyn Kv), counted(&plain[0]), "{query}");
+        assert!(kv.rows.get() <= 5, "{query}: {} rows read", kv.rows.get());
+    }
+}

@@ -156,9 +156,13 @@ impl Index<'_> {
     /// Plans the implicit `TemporalNamespaceDivision IS NULL` condition, which hides system workflows. The plan is
     /// exact if no run has that attribute, which is the usual case.
     fn undivided(&self) -> Result<Plan, Fault> {
-        let divided = Term::any(&self.list, DIVISION).places_of_all(self.rows, 0)?;
-        Ok(Plan { postings: None, is_exact: divided.is_some() })
+        Ok(Plan { postings: None, is_exact: is_undivided(self.rows, &self.list)? })
     }
+}
+
+/// Returns whether no run of an indexed list has a namespace division.
+pub(super) fn is_undivided(rows: &dyn Kv, list: &ListId) -> Result<bool, Fault> {
+    Ok(Term::any(list, DIVISION).places_of_all(rows, 0)?.is_some())
 }
 
 /// Returns a value in the form of the index.

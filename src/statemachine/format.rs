@@ -320,10 +320,20 @@ rules! {
     // Batch operations
     /// A batch can reset each run to before the step that made it fail.
     BatchResetsFailedStep since V5;
+    /// A stopped batch names targets that it has not reached.
+    BatchNamesUnreached since V5;
 
     // Trouble
     /// Tasks name their workers, and lose those that are dead. Runs have attributes for their troubles, and hooks report them.
     Troubles since V5;
+
+    // Less work
+    /// A shard stores how many executions each list has of each type and status.
+    StoredCounts since V5;
+    /// The entry that ends an activity's backoff starts the attempt for a reserved poll.
+    RetriesTakeReservedPolls since V5;
+    /// A run's row has the number of its first buffered event.
+    FirstBufferedIsNoted since V5;
 }
 
 /// A format version. A release freezes its newest format, so the first new rule after a release needs a new format.

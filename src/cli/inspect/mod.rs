@@ -19,7 +19,7 @@ use statemachine::{Kv, state};
 const GROUPS: [(&str, &[Table]); 4] = [
     ("runs", &[Table::Current, Table::Run]),
     ("histories", &[Table::History]),
-    ("lists", &[Table::Visible, Table::Posting]),
+    ("lists", &[Table::Visible, Table::Posting, Table::Counts]),
     ("tasks", &[Table::Ready, Table::Deadline]),
 ];
 

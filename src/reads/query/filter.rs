@@ -91,6 +91,23 @@ impl Filter {
         self.outcome(record) == Some(true)
     }
 
+    /// Returns whether `test` holds for each condition on a field.
+    pub fn every_condition(&self, test: &mut dyn FnMut(&Self, &Field) -> bool) -> bool {
+        match self {
+            Self::And(parts) | Self::Or(parts) => parts.iter().all(|part| part.every_condition(test)),
+            Self::Not(inner) => inner.every_condition(test),
+            Self::IsNull(field)
+            | Self::Compare(field, ..)
+            | Self::In(field, _)
+            | Self::Between(field, ..)
+            | Self::StartsWith(field, _)
+            | Self::HasPart(field, _)
+            | Self::Like(field, _)
+            | Self::Contains(field, _)
+            | Self::HasPhrase(field, _) => test(self, field),
+        }
+    }
+
     /// Evaluates the condition. `None` means unknown, because a value is missing.
     fn outcome(&self, record: &Record<'_>) -> Option<bool> {
         match self {
@@ -162,7 +179,8 @@ fn order(value: &Value<'_>, literal: &Value<'_>) -> Option<Ordering> {
         (Value::Text(a), Value::Text(b)) => Some(a.as_ref().cmp(b.as_ref())),
         (Value::Integer(a), Value::Integer(b)) => Some(a.cmp(b)),
         (Value::Integer(a), Value::Float(b)) => order_numbers(*a, *b),
-        (Value::Float(a), Value::Integer(b)) => order_numbers(*b, *a).map(Ordering::reverse),
+        // The literal is rounded as the value was when it was stored.
+        (Value::Float(a), Value::Integer(b)) => a.partial_cmp(&(*b as f64)),
         (Value::Float(a), Value::Float(b)) => a.partial_cmp(b),
         (Value::Bool(a), Value::Bool(b)) => Some(a.cmp(b)),
         (Value::Time(a), Value::Time(b)) => Some(a.cmp(b)),

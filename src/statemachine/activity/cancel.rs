@@ -88,7 +88,7 @@ fn end_is_buffered(ctx: &Context<'_, '_>, run: &Run, scheduled_event_id: i64) ->
     if run.row.buffered_events == 0 {
         return Ok(false);
     }
-    let held_back = tables::buffered(ctx.txn, run.key)?;
+    let held_back = tables::buffered(ctx.txn, run.key, run.row.first_buffered)?;
     Ok(held_back.iter().any(|(_, row)| match row.event.as_ref().and_then(|event| event.attributes.as_ref()) {
         Some(A::ActivityTaskCompletedEventAttributes(a)) => a.scheduled_event_id == scheduled_event_id,
         Some(A::ActivityTaskFailedEventAttributes(a)) => a.scheduled_event_id == scheduled_event_id,

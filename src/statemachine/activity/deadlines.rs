@@ -10,7 +10,8 @@ use proto::temporal::api::failure::v1::{Failure, TimeoutFailureInfo};
 
 use super::owner::{End, Owner};
 use super::transitions::{self, expires, is_started};
-use super::{lost, texts};
+use super::{lost, schedule, start, texts};
+use crate::op::ReservationAnswer;
 use crate::reject::Decided;
 use crate::state::Activity;
 use crate::tables::{self, DeadlineKey, DeadlineKind};
@@ -148,10 +149,18 @@ pub fn fire_timeout(ctx: &mut Context<'_, '_>, key: &DeadlineKey) -> Decided<()>
     }
 }
 
-/// Ends a retry backoff: the next attempt becomes ready.
+/// Ends a retry backoff: the next attempt starts for a reserved poll, or becomes ready.
 pub fn fire_retry(ctx: &mut Context<'_, '_>, key: &DeadlineKey) -> Decided<()> {
     let Some((mut run, mut activity)) = due(ctx, key)? else { return Ok(()) };
-    transitions::make_ready(ctx, &mut run, &mut activity);
+    if !ctx.has(Rule::RetriesTakeReservedPolls) {
+        transitions::make_ready(ctx, &mut run, &mut activity);
+        return Ok(());
+    }
+    transitions::end_backoff(&mut activity);
+    if let Some(id) = schedule::offer(ctx, &mut run, &mut activity) {
+        let activity_task = Some(start::announce(ctx, &mut run, &activity)?);
+        ctx.reserved.push(ReservationAnswer { id, activity_task, ..Default::default() });
+    }
     Ok(())
 }
 

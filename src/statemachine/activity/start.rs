@@ -33,9 +33,17 @@ pub fn decide(ctx: &mut Context<'_, '_>, op: checked::StartTask<'_>) -> Decided<
         return Ok(Reject::not_found(texts::NOT_RUNNING).into());
     }
     let activity = hand_out(ctx, &mut run, activity, op)?;
-    trouble::store(ctx, &mut run)?;
-    let scheduled = scheduled_event(ctx.txn, run.key, activity.scheduled_event_id)?;
-    Ok(answer::Kind::ActivityTaskStarted(answer(&run, &activity, &scheduled)))
+    Ok(answer::Kind::ActivityTaskStarted(announce(ctx, &mut run, &activity)?))
+}
+
+/// Updates the run's troubles after an attempt has started, and returns the task for its worker.
+pub(super) fn announce(
+    ctx: &mut Context<'_, '_>,
+    run: &mut Run,
+    activity: &Activity,
+) -> Decided<op::ActivityTaskStarted> {
+    trouble::store(ctx, run)?;
+    Ok(answer(run, activity, &scheduled_event(ctx.txn, run.key, activity.scheduled_event_id)?))
 }
 
 /// Starts the attempt that the op names for the op's poller. Idempotent: a poll that already has the attempt gets it

@@ -45,11 +45,15 @@ pub fn release_rows(ctx: &mut Context<'_, '_>, owner: &impl Owner, activity: &mu
 
 /// Makes the current attempt ready to be handed out. Stores the row.
 pub fn make_ready(ctx: &mut Context<'_, '_>, owner: &mut impl Owner, activity: &mut Activity) {
-    activity.retry_due = 0;
-    activity.current_retry_interval = interval(activity);
+    end_backoff(activity);
     task_queue::queue_activity(ctx, owner, activity);
     deadlines::arm(ctx, owner, activity);
     owner.save(ctx.txn, activity);
+}
+
+pub fn end_backoff(activity: &mut Activity) {
+    activity.retry_due = 0;
+    activity.current_retry_interval = interval(activity);
 }
 
 /// Starts the current attempt for a worker. Stores the row.

@@ -10,10 +10,12 @@ use super::{close, is_running};
 use crate::op::answer;
 use crate::reject::Decided;
 use crate::tables::{self, RunKey};
-use crate::{Context, text};
+use crate::{Context, Rule, text};
 
 /// Number of failure messages that a job keeps. Older failures are only counted.
 const FAILURES_MAX: usize = 20;
+/// Number of targets that a stopped job names as not reached.
+const UNREACHED_MAX: usize = 20;
 /// Maximum length of a stored failure message.
 const FAILURE_BYTES_MAX: usize = 500;
 
@@ -45,6 +47,10 @@ fn advance(ctx: &mut Context<'_, '_>, op: &Advance) -> Decided<bool> {
     }
     if !is_running(&job) && op.has_all {
         // This is a stopped job's last turn: the leader never began the remaining targets.
+        if ctx.has(Rule::BatchNamesUnreached) {
+            job.unreached.extend(tables::batch_targets(ctx.txn, key)?);
+            job.unreached.truncate(UNREACHED_MAX);
+        }
         tables::delete_batch_targets(ctx.txn, key)?;
     }
     tables::put_batch(ctx.txn, key, &job);

@@ -142,7 +142,7 @@ pub fn cancel(
 }
 
 fn has_buffered_end(ctx: &Context<'_, '_>, run: &Run, id: i64) -> Result<bool, Refused> {
-    let buffered = tables::buffered(ctx.txn, run.key)?;
+    let buffered = tables::buffered(ctx.txn, run.key, run.row.first_buffered)?;
     ctx.txn.budget.check()?;
     Ok(buffered
         .iter()

@@ -67,6 +67,7 @@ pub fn inherit(txn: &mut Txn<'_>, child: u32) -> Result<RangeInclusive<u16>, Fau
         tables::clear(txn, Table::RunningTasks)?;
     }
     tables::uncount_foreign_holders(txn, &(first..=last))?;
+    crate::visibility::counts::start_over(txn)?;
     // Refusals name entries of the parent's log.
     tables::clear(txn, Table::RefusedEntry)?;
     let mut totals = tables::quarantine_totals(txn)?;

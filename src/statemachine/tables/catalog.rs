@@ -144,6 +144,7 @@ tables! {
     ArchiveErased = 130, Owned, BeforeEnd(18), None;
     Watched = 131, Owned, BeforeEnd(26), None;
     Notice = 132, Queue, BeforeEnd(26), None;
+    Counts = 133, Owned, Nowhere, None;
 }
 
 /// Returns the message type for weighing a row's value, if user input determines how costly the value is to decode.

@@ -249,12 +249,13 @@ pub fn delete_external(txn: &mut Txn<'_>, key: RunKey, initiated_event_id: i64) 
     txn.delete(key.in_table(Table::External).i64(initiated_event_id).done());
 }
 
-/// Returns the events buffered while a workflow task is running, in order of arrival, with their numbers.
-pub fn buffered(kv: &dyn Kv, key: RunKey) -> Result<Vec<(u64, state::BufferedEvent)>, Fault> {
+/// Returns the events buffered while a workflow task is running, in order of arrival, with their numbers. Beginning at the
+/// number `first` spares RocksDB the tombstones of all earlier events.
+pub fn buffered(kv: &dyn Kv, key: RunKey, first: u64) -> Result<Vec<(u64, state::BufferedEvent)>, Fault> {
     let prefix = key.in_table(Table::Buffered).done();
     let mut rows = Vec::new();
     let mut bad = None;
-    kv.scan(&prefix, &prefix_end(&prefix), &mut |row_key, value| {
+    kv.scan(&key.in_table(Table::Buffered).u64(first).done(), &prefix_end(&prefix), &mut |row_key, value| {
         let number = row_key.iter().skip(prefix.len()).fold(0, |number, byte| (number << 8) | u64::from(*byte));
         match decode("buffered row", value) {
             Ok(row) => rows.push((number, row)),

@@ -202,6 +202,7 @@ fn project_row(mut row: Row) -> Row {
         recent_ops: Vec::new(),
         replaced_run_id: String::new(),
         next_stamp: 0,
+        first_buffered: 0,
         state_transitions: 0,
         last_batch_event_id: 0,
         last_close_batch_event_id: 0,

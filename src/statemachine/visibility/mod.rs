@@ -2,6 +2,7 @@
 //! every acknowledged change shows in the next list.
 
 pub mod attributes;
+pub mod counts;
 pub mod postings;
 
 use proto::temporal::api::common::v1::{WorkflowExecution, WorkflowType};
@@ -94,7 +95,7 @@ fn key(run: &Run, closed: bool) -> VisibleKey {
     VisibleKey { list, closed, time: run.row.visible_sort_time, run: run.key }
 }
 
-/// Replaces a visibility row, and updates its postings in the list index.
+/// Replaces a visibility row, and updates its postings and the counts.
 fn change(
     ctx: &mut Context<'_, '_>,
     old: Option<&(VisibleKey, Visible)>,
@@ -108,6 +109,9 @@ fn change(
     }
     if ctx.has(Rule::ListIndex) {
         postings::change(ctx.txn, old, new)?;
+    }
+    if ctx.has(Rule::StoredCounts) {
+        counts::change(ctx.txn, old, new)?;
     }
     Ok(())
 }

@@ -10,13 +10,14 @@ use proto::temporal::api::common::v1::Payload;
 use proto::temporal::api::workflow::v1::WorkflowExecutionInfo;
 use serde_json::Value;
 
+use super::counts;
 use crate::op::{MakePostings, SweepAnswer, answer};
 use crate::quarantine;
 use crate::reject::Decided;
 use crate::state::{PostingsMade, Visible};
 use crate::tables::{self, ListId, Posted, Term, VisibleKey};
 use crate::workflow::evolve::is_null;
-use crate::{Context, Fault, Txn, rfc3339};
+use crate::{Context, Fault, Rule, Txn, rfc3339};
 
 /// Maximum number of rows that one op indexes, and the number of postings after which it stops.
 const PAGE_MAX: u32 = 1024;
@@ -116,13 +117,24 @@ fn of_value(value: &Value, post: &mut dyn FnMut(Posted<'_>)) {
     }
 }
 
-/// Creates the postings for the next page of rows that are older than the index.
+/// Creates the postings for the next page of rows that are older than the index. Once all have theirs, counts a page of rows.
 pub fn make(ctx: &mut Context<'_, '_>, op: &MakePostings) -> Decided<answer::Kind> {
+    let max = ctx.items_max(op.max.clamp(1, PAGE_MAX) as usize);
+    let mut page = make_page(ctx, max)?;
+    if page.next.is_empty() && ctx.has(Rule::StoredCounts) {
+        page = match page.changed {
+            0 => counts::make(ctx, max)?,
+            changed => SweepAnswer { next: vec![1].into(), changed },
+        };
+    }
+    Ok(answer::Kind::Sweep(page))
+}
+
+fn make_page(ctx: &mut Context<'_, '_>, max: usize) -> Decided<SweepAnswer> {
     let mut made = tables::postings_made(ctx.txn)?;
     if made.all {
-        return Ok(answer::Kind::Sweep(SweepAnswer::default()));
+        return Ok(SweepAnswer::default());
     }
-    let max = ctx.items_max(op.max.clamp(1, PAGE_MAX) as usize);
     let (mut indexed, mut postings) = (0, 0);
     while indexed < max && postings < PAGE_POSTINGS_MAX && !(indexed > 0 && ctx.txn.budget.is_low()) {
         let Some(key) = VisibleKey::first_from(ctx.txn, &[&made.last, [0].as_slice()].concat())? else { break };
@@ -141,5 +153,5 @@ pub fn make(ctx: &mut Context<'_, '_>, op: &MakePostings) -> Decided<answer::Kin
     }
     let next = made.last.clone();
     tables::put_postings_made(ctx.txn, &made);
-    Ok(answer::Kind::Sweep(SweepAnswer { next, changed: indexed as u32 }))
+    Ok(SweepAnswer { next, changed: indexed as u32 })
 }

@@ -26,6 +26,9 @@ const WEIGHED_BYTES_MIN: i64 = 512;
 pub fn put(ctx: &mut Context<'_, '_>, run: &mut Run, event: HistoryEvent) {
     run.row.buffered_events += 1;
     let (number, row) = (run.next_stamp(), state::BufferedEvent { event: Some(event) });
+    if run.row.buffered_events == 1 && ctx.has(Rule::FirstBufferedIsNoted) {
+        run.row.first_buffered = number;
+    }
     run.row.buffered_bytes += size(&row, ctx.format);
     tables::put_buffered(ctx.txn, run.key, number, &row);
 }
@@ -55,7 +58,7 @@ pub fn drop_all(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<()> {
     if run.row.buffered_events == 0 {
         return Ok(());
     }
-    for (number, _) in tables::buffered(ctx.txn, run.key)? {
+    for (number, _) in tables::buffered(ctx.txn, run.key, run.row.first_buffered)? {
         tables::delete_buffered(ctx.txn, run.key, number);
     }
     run.row.buffered_events = 0;
@@ -72,7 +75,7 @@ pub fn flush(ctx: &mut Context<'_, '_>, run: &mut Run) -> Decided<bool> {
     }
     let mut first = Vec::new();
     let mut last = Vec::new();
-    for (number, row) in tables::buffered(ctx.txn, run.key)? {
+    for (number, row) in tables::buffered(ctx.txn, run.key, run.row.first_buffered)? {
         tables::delete_buffered(ctx.txn, run.key, number);
         let Some(event) = row.event else { continue };
         match &event.attributes {
@@ -154,7 +157,7 @@ fn link(event: &mut HistoryEvent, started: &mut BTreeMap<i64, i64>) {
 
 /// Removes the buffered TimerFired event of a timer, because canceling the timer wins. Returns its started event id.
 pub fn take_timer_fired(ctx: &mut Context<'_, '_>, run: &mut Run, timer_id: &str) -> Decided<Option<i64>> {
-    for (number, row) in tables::buffered(ctx.txn, run.key)? {
+    for (number, row) in tables::buffered(ctx.txn, run.key, run.row.first_buffered)? {
         let Some(event) = row.event else { continue };
         if let Some(Attributes::TimerFiredEventAttributes(fired)) = &event.attributes
             && fired.timer_id == timer_id

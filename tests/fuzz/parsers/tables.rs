@@ -56,7 +56,7 @@ pub fn keys(input: &[u8]) {
     tables::outbox_after(&kv, 0, 10).ok();
     tables::outbox_floor(&kv).ok();
     tables::shard_row(&kv).ok();
-    tables::buffered(&kv, run).ok();
+    tables::buffered(&kv, run, 0).ok();
     tables::signals_seen(&kv, run).ok();
     tables::read_batches(&kv, run, 1, i64::MAX, 10).ok();
     tables::batch_at_or_before(&kv, run, i64::MAX - 1).ok();

@@ -11,7 +11,7 @@ use crate::{Checked, require};
 const NAME: &str = "formats";
 
 /// The tables that the first format does not have.
-const NEWER_TABLES: [(Table, Rule); 34] = [
+const NEWER_TABLES: [(Table, Rule); 35] = [
     (Table::LastHashes, Rule::Splits),
     (Table::Posting, Rule::ListIndex),
     (Table::PostingsMade, Rule::ListIndex),
@@ -46,6 +46,7 @@ const NEWER_TABLES: [(Table, Rule); 34] = [
     (Table::ArchiveStub, Rule::Archival),
     (Table::ArchiveFile, Rule::Archival),
     (Table::ArchiveErased, Rule::Archival),
+    (Table::Counts, Rule::StoredCounts),
 ];
 
 pub fn check_order(before: Format, after: Format) -> Checked {

@@ -16,7 +16,7 @@ const OWN: [Table; 8] = [
     Table::Fence,
 ];
 /// Tables that keep a row of counters, whose key is only the table.
-const COUNTED: [Table; 2] = [Table::Outbox, Table::Quarantine];
+const COUNTED: [Table; 3] = [Table::Outbox, Table::Quarantine, Table::Counts];
 
 pub fn check(world: &World) -> Checked {
     let is_in = |tables: &[Table], key: &[u8]| tables.iter().any(|table| key.starts_with(&[0xff, 0xff, *table as u8]));
