@@ -278,7 +278,7 @@ def test_a_workflow_that_takes_the_place_of_a_match_is_left_alone(page, cluster)
     cluster.run(cluster.client.workflow_service.delete_workflow_execution(delete))
     cluster.run(unnamed.terminate())
     send.click()
-    expect(page.locator("#messages")).to_contain_text("It leaves out 1 of the 2")
+    expect(page.locator("#messages")).to_contain_text(re.compile(f"It leaves out 1 of the 2.*{gone.id}"))
     expect_completed_batch(page, cluster)
     assert cluster.run(cluster.client.count_workflows(f"WorkflowId STARTS_WITH '{name}'")).count == 1
     assert cluster.run(unnamed.describe()).id == unnamed.id
@@ -443,6 +443,7 @@ def test_back_leaves_no_tick_on_another_row(page, cluster):
     cluster.start(Order.run, False, f"{name}-new")
     page.go_back()
     expect(page.get_by_label(f"Select {name}-new")).not_to_be_checked()
+    expect(page.get_by_label(f"Select {name}-old")).to_be_checked()
     page.get_by_label("Started within").select_option("1h")
     page.wait_for_url("**within=1h**")
     page.go_back()

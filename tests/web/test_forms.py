@@ -105,6 +105,7 @@ def batch(forms, cluster):
     forms.submit("batch", f"{NAMESPACE}/batches/{job}", "Stop")
     expect(forms.page.locator("h1")).to_contain_text("Stopped")
     expect(forms.page.locator("main dl")).to_contain_text(re.compile(r"Total100.*Never reached\d\d"))
+    expect(forms.page.locator("#unreached")).to_contain_text(f"{job}-15")
 
 
 def activities(forms, cluster):

@@ -87,9 +87,9 @@ const showDone = (form, {notice, to}, isRepeated) => {
   addNotice(notice + (isRepeated ? '<p class="soft">It was sent more than once, and has happened once.</p>' : ''), target.pathname);
   if (form.closest('.dialog')) finish(form.closest('.dialog'));
   else if (form.matches('.inline')) form.reset();
-  if (target.pathname + target.search !== location.pathname + location.search || !isLive()) return leave(target);
   document.querySelectorAll('[data-selection] :checked').forEach(box => { box.checked = false; });
   countSelected();
+  if (target.pathname + target.search !== location.pathname + location.search || !isLive()) return leave(target);
   return refresh();
 };
 
@@ -130,8 +130,12 @@ const send = async (form, submitter, fields, prepare) => {
   document.getElementById(form.dataset.answer).replaceWith(page.getElementById(form.dataset.answer));
 };
 
-// Shows how many rows are selected.
+const ROW_BOXES = '[data-selection] tbody [type=checkbox]';
+
+// Shows how many rows are selected, and keeps their values for Back and for a reload.
 const countSelected = () => {
+  const ticked = [...document.querySelectorAll(`${ROW_BOXES}:checked`)].map(box => box.value);
+  if (`${ticked}` !== `${history.state?.ticked ?? ''}`) history.replaceState({...history.state, ticked}, '');
   for (const form of document.querySelectorAll('[data-selection]')) {
     const [boxes, checked] = ['', ':checked'].map(state => form.querySelectorAll(`tbody [type=checkbox]${state}`).length);
     const [all, text] = ['[data-all]', '[data-selected]'].map(selector => form.querySelector(selector));
@@ -182,5 +186,6 @@ export const listenToForms = prepare => {
   document.addEventListener('updated', countSelected);
   // Reload a page that comes from the back/forward cache: its form may still be disabled from the last submission.
   addEventListener('pageshow', event => event.persisted && location.reload());
+  document.querySelectorAll(ROW_BOXES).forEach(box => { box.checked = history.state?.ticked?.includes(box.value) ?? false; });
   countSelected();
 };

@@ -100,6 +100,18 @@ fn failures(namespace: &str, job: &Job, request: &StartBatchOperationRequest) ->
     } }
 }
 
+/// Names the first of the `count` targets that a stopped job has not begun: those that it had read, and the rest of its list.
+fn unreached(job: &Job, request: &StartBatchOperationRequest, count: i64) -> Markup {
+    #[expect(deprecated, reason = "clients still send the older field")]
+    let listed = request.executions.iter().map(|run| &run.workflow_id);
+    let unread = listed.chain(request.target_executions.iter().map(|one| &one.business_id)).skip(job.read as usize);
+    let ids = Vec::from_iter(job.unreached.iter().map(|target| &target.workflow_id).chain(unread).take(NAMED_MAX));
+    html! { @if !ids.is_empty() {
+        h2 { "Never reached" }
+        ul #unreached { @for id in &ids { li.id { (id) } } @if count > ids.len() as i64 { li { "and " (count - ids.len() as i64) " more" } } }
+    } }
+}
+
 pub(crate) async fn one(
     Extension(api): User,
     Path((namespace, job)): Path<(String, String)>,
@@ -138,6 +150,7 @@ pub(crate) async fn one(
             }
         }
         (failures(&namespace, &row, &started))
+        @if row.state() == JobState::Failed { (unreached(&row, &started, total - ended)) }
     };
     Ok(Page::of(&namespace, Tab::Batches, &job, body).live())
 }

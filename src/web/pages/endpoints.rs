@@ -93,7 +93,7 @@ async fn row(api: &Api, endpoint: &Endpoint) -> Markup {
     };
     let edit = html! {
         p { "Operations that are pending go to the new target too." }
-        (hidden("action", "edit")) (hidden("id", &endpoint.id)) (hidden("token", &endpoint.version.to_string())) (spec_fields(endpoint))
+        (hidden("action", "edit")) (hidden("id", &endpoint.id)) (spec_fields(endpoint))
     };
     let listed = endpoint.callers.values().map(String::as_str).collect::<Vec<_>>().join(", ");
     let callers = html! {
@@ -141,8 +141,8 @@ pub(crate) async fn change(Extension(api): User, body: String) -> Result<Respons
                 .unwrap_or_default();
             let spec = Some(spec(&fields, stored.spec.clone().unwrap_or_default())?);
             if spec != stored.spec {
-                let version = fields.get("token").parse().unwrap_or_default();
-                api.update_nexus_endpoint(UpdateNexusEndpointRequest { id: stored.id, version, spec }).await?;
+                api.update_nexus_endpoint(UpdateNexusEndpointRequest { id: stored.id, version: stored.version, spec })
+                    .await?;
             }
             "The endpoint is saved."
         }
@@ -172,7 +172,12 @@ fn spec(fields: &Fields, mut spec: EndpointSpec) -> Result<EndpointSpec, Status>
     if spec.target.is_some() && ["namespace", "queue", "url"].iter().all(|name| fields.edited(name).is_none()) {
         return Ok(spec);
     }
-    let variant = match ["namespace", "queue", "url"].map(|name| fields.get(name).trim().to_owned()) {
+    let stored = match spec.target.take().and_then(|target| target.variant) {
+        Some(Variant::Worker(stored)) => stored,
+        _ => Worker::default(),
+    };
+    let values = [("namespace", &*stored.namespace), ("queue", &stored.task_queue), ("url", "")];
+    let variant = match values.map(|(name, stored)| fields.edited(name).unwrap_or(stored).to_owned()) {
         [namespace, task_queue, url] if url.is_empty() => Variant::Worker(Worker { namespace, task_queue }),
         [namespace, queue, url] if namespace.is_empty() && queue.is_empty() => Variant::External(External { url }),
         _ => return Err(Status::invalid_argument("Give either a task queue or a URL, not both.")),

@@ -77,6 +77,17 @@ pub(crate) async fn change(Extension(api): User, body: String) -> Result<Respons
     let fields = Fields::parse(&form);
     let (namespace, key) = (fields.value("namespace"), fields.value("key"));
     let value = (!fields.is_set("unset")).then(|| fields.get("value").to_owned());
+    if value.is_some() && fields.edited("value").is_none() {
+        let stored = api.list_settings(&namespace).await?.settings.into_iter().find(|setting| setting.key == key);
+        if let Some(now) = stored.and_then(|setting| setting.value).filter(|now| now.text != fields.get("value")) {
+            return Ok(done(
+                &format!("Nothing was saved: {key} has become {} meanwhile.", now.text),
+                &link(&namespace),
+            ));
+        }
+    }
+    let saved =
+        value.as_ref().map_or_else(|| format!("Saved: {key} is unset"), |value| format!("Saved: {key} is {value}"));
     let changes = vec![SettingChange { namespace: namespace.clone(), key: key.clone(), value }];
     let plan = api.plan_settings(PlanSettingsRequest { changes: changes.clone() }).await?;
     // A confirmation counts only for the settings that it was asked about.
@@ -92,6 +103,6 @@ pub(crate) async fn change(Extension(api): User, body: String) -> Result<Respons
     let changed =
         api.change_settings(ChangeSettingsRequest { changes, version: plan.version, identity: api.identity() }).await?;
     let behind = changed.behind.iter().map(|what| format!("{what} does not have it yet"));
-    let notice = Vec::from_iter(["Saved".into()].into_iter().chain(plan.notes).chain(behind)).join("; ");
+    let notice = Vec::from_iter([saved].into_iter().chain(plan.notes).chain(behind)).join("; ");
     Ok(done(&format!("{notice}."), &link(&namespace)))
 }

@@ -152,7 +152,8 @@ fn changed(mut schedule: Schedule, fields: &Fields) -> Result<Schedule, Status> 
     fields.update("notes", &mut state.notes, |notes| Ok(notes.into()))?;
     fields.update("paused", &mut state.paused, is_checked)?;
     if let Some(text) = fields.edited("remaining") {
-        let not_a_number = |_| Status::invalid_argument(format!("Starts left: {text:?} is not a number"));
+        let not_a_number =
+            |_| Status::invalid_argument(format!("Starts left: {text:?} is not a whole number of 0 or more"));
         state.limited_actions = !text.is_empty();
         state.remaining_actions = if text.is_empty() { 0 } else { text.parse::<u32>().map_err(not_a_number)?.into() };
     }

@@ -1,5 +1,7 @@
 //! `…/reset`: resets a run to before one of its steps, after showing the user which steps will run again.
 
+use std::collections::BTreeSet;
+
 use axum::Extension;
 use axum::extract::{Path, Query};
 use axum::response::Response;
@@ -8,6 +10,7 @@ use maud::{Markup, html};
 use proto::temporal::api::common::v1::WorkflowExecution;
 use proto::temporal::api::enums::v1::{EventType, ResetReapplyExcludeType as Exclude};
 use proto::temporal::api::history::v1::HistoryEvent;
+use proto::temporal::api::history::v1::history_event::Attributes;
 use proto::temporal::api::workflowservice::v1::ResetWorkflowExecutionRequest;
 use serde::Deserialize;
 use tonic::Status;
@@ -67,7 +70,7 @@ pub(crate) async fn form(
             steps(after).into_iter().filter(|step| !matches!(step.kind, Kind::Marker | Kind::FailedTask | Kind::Reset)),
         )
         .partition(|step| matches!(step.kind, Kind::Signal | Kind::Update));
-    let (latest, in_the_way) = tokio::try_join!(run.latest(&api), running_children(&api, &work))?;
+    let (latest, in_the_way) = tokio::try_join!(run.latest(&api), running_children(&api, &run.namespace, &work))?;
     let fields = html! {
         @if let Some(latest) = &latest {
             (hidden("latest", &latest.run_id)) (latest.warning(&run.namespace, &run.id))
@@ -93,15 +96,26 @@ pub(crate) async fn form(
     Ok(question(&run.namespace, Tab::Workflows, "Reset this workflow?", form))
 }
 
-/// Returns the namespace, workflow id and run id of the children among the steps that are open now.
-async fn running_children<'e>(api: &Api, steps: &[Step<'e>]) -> Result<Vec<[&'e str; 3]>, Status> {
-    let unfinished = steps.iter().filter(|step| step.kind == Kind::Child && step.outcome == Outcome::Open);
+/// Returns the namespace, workflow id and run id of the children among the steps whose ids are in use. That includes a child that could not
+/// start, because an earlier reset has left its predecessor running.
+async fn running_children(api: &Api, own_namespace: &str, steps: &[Step<'_>]) -> Result<Vec<[String; 3]>, Status> {
+    let unfinished = steps.iter().filter(|step| matches!(step.outcome, Outcome::Open | Outcome::Failed));
+    let ids = unfinished.filter_map(|step| match &step.first.attributes {
+        Some(Attributes::StartChildWorkflowExecutionInitiatedEventAttributes(child)) => {
+            let namespace = if child.namespace.is_empty() { own_namespace } else { &child.namespace };
+            Some([namespace.to_owned(), child.workflow_id.clone()])
+        }
+        _ => None,
+    });
     let mut running = Vec::new();
-    for child @ [namespace, id, run] in Vec::from_iter(unfinished.filter_map(|step| step.workflow).take(CHILDREN_MAX)) {
-        let execution = WorkflowExecution { workflow_id: id.into(), run_id: run.into() };
-        let may_see = api.may("DescribeWorkflowExecution", namespace);
-        if !may_see || chain::latest(api, namespace, &execution).await?.is_some_and(|latest| latest.goes_on) {
-            running.push(child);
+    for [namespace, id] in BTreeSet::from_iter(ids.take(CHILDREN_MAX)) {
+        let execution = WorkflowExecution { workflow_id: id.clone(), run_id: String::new() };
+        if !api.may("DescribeWorkflowExecution", &namespace) {
+            running.push([namespace, id, String::new()]);
+        } else if let Some(open) =
+            chain::latest(api, &namespace, &execution).await?.filter(|it| it.info.close_time.is_none())
+        {
+            running.push([namespace, id, open.run_id]);
         }
     }
     Ok(running)

@@ -27,7 +27,10 @@ pub(super) async fn search_link(api: &Api, namespace: &str, search: &Search) -> 
     let request =
         DescribeNamespaceRequest { namespace: namespace.into(), weak_consistency: true, ..Default::default() };
     let config = api.describe_namespace(request).await.unwrap_or_default().config.unwrap_or_default();
-    has_uri(&config).then(|| link(namespace).with("query", &search.query))
+    // The archive's page has only the search field.
+    let is_filtered = !search.status.is_empty() || !search.within.is_empty();
+    has_uri(&config)
+        .then(|| link(namespace).with("query", &if is_filtered { search.full_query() } else { search.query.clone() }))
 }
 
 pub(crate) async fn page(

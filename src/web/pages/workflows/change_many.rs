@@ -25,6 +25,7 @@ use crate::page::Tab;
 use crate::pages::error::ErrorPage;
 
 const SENT_BEFORE: &str = "The batch operation has started already, with what this form said when it was first sent.";
+const LEFT_OUT: &str = "closed, recovered, changed or got a later run";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Change {
@@ -161,8 +162,7 @@ async fn aim_at_runs(
     (change, fields): (Change, &Fields),
     runs: Vec<WorkflowExecution>,
 ) -> Result<String, Status> {
-    let agreed = runs.len() as i64;
-    let mut executions = confirm::still_meant(api, &request.namespace, (change, fields), runs).await?;
+    let mut executions = confirm::still_meant(api, &request.namespace, (change, fields), runs.clone()).await?;
     if executions.is_empty() {
         let what = match change {
             _ if fields.is_set("group") => "recovered or closed",
@@ -171,7 +171,7 @@ async fn aim_at_runs(
         };
         return Err(Status::not_found(format!("Nothing was changed: these workflows have {what} meanwhile.")));
     }
-    let caveat = left_out(executions.len() as i64, agreed);
+    let caveat = left_out(&runs, &executions);
     if change.needs_open() {
         // Clear the run ids, so that the operation reaches the current run of a workflow that has continued as new.
         executions.iter_mut().for_each(|execution| execution.run_id.clear());
@@ -196,23 +196,27 @@ async fn aim_at_matches(
         let why = format!("Nothing was changed: {count} workflows match now, not {agreed}. Close this and ask again.");
         return Err(Status::aborted(why));
     }
-    let remaining = match shown.as_slice() {
+    let namespace = &request.get_ref().namespace;
+    let caveat = match shown.as_slice() {
         // The count lacks the open workflows that have a new run, which the operation follows.
-        _ if change.needs_open() => agreed,
-        [] => count,
-        shown => confirm::count_remaining(api, &request.get_ref().namespace, change, &limited, shown).await?,
+        [] if change.needs_open() || count == agreed => String::new(),
+        [] => format!(" It leaves out {} of the {agreed}, which {LEFT_OUT}.", agreed - count),
+        shown => left_out(shown, &confirm::remaining(api, namespace, change, &limited, shown).await?),
     };
     let ids =
         shown.iter().map(|run| if change.needs_open() { &run.workflow_id } else { &run.run_id }).cloned().collect();
     request.get_mut().visibility_query =
         if change.needs_open() { confirm::or_every_open(&query) } else { &limited }.into();
     request.extensions_mut().insert(Confirmation { time: nanos_of_timestamp(&time), count: agreed, ids });
-    Ok(left_out(remaining, agreed))
+    Ok(caveat)
 }
 
-fn left_out(count: i64, agreed: i64) -> String {
-    match agreed - count {
-        0 => String::new(),
-        changed => format!(" It leaves out {changed} of the {agreed}, which closed, changed or got a later run."),
+fn left_out(agreed: &[WorkflowExecution], remaining: &[WorkflowExecution]) -> String {
+    let ids = Vec::from_iter(agreed.iter().filter(|run| !remaining.contains(run)).map(|run| &*run.workflow_id));
+    if ids.is_empty() {
+        return String::new();
     }
+    let (named, others) = ids.split_at(ids.len().min(confirm::NAMED_MAX));
+    let others = if others.is_empty() { "" } else { " and others" };
+    format!(" It leaves out {} of the {}, which {LEFT_OUT}: {}{others}.", ids.len(), agreed.len(), named.join(", "))
 }

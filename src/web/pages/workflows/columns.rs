@@ -52,7 +52,7 @@ pub(super) fn cell(namespace: &str, key: &str, info: &WorkflowExecutionInfo, rem
         "duration" => html! { td.time { (taken(info.start_time.as_ref(), info.close_time.as_ref())) } },
         "close" => html! { td.time { (time(info.close_time.as_ref())) } },
         "run" => html! { td.id { (execution.run_id) } },
-        "events" => html! { td.count { (info.history_length) } },
+        "events" => html! { td.count { @if info.close_time.is_some() { (info.history_length) } } },
         "parent" => html! {
             td.id {
                 @if let Some(parent) = &info.parent_execution {

@@ -24,7 +24,7 @@ use crate::pages::{attention, chain};
 
 /// Number of concurrent requests that check whether the selected workflows are still open.
 const DESCRIBED_TOGETHER: usize = 16;
-const NAMED_MAX: usize = 5;
+pub(super) const NAMED_MAX: usize = 5;
 /// Up to this many matches, the form carries their ids, and the operation changes no other workflow.
 const FIXED_MAX: usize = 1000;
 const ALL_HAVE_LATER_RUNS: &str = "Nothing was reset: each of these workflows has a later run.";
@@ -146,17 +146,21 @@ async fn list(api: &Api, namespace: &str, query: String) -> Result<(Vec<Workflow
     }
 }
 
-/// Counts the runs of a confirmation that still match, and to which the change applies.
-pub(super) async fn count_remaining(
+/// Returns the runs of a confirmation to which the change still applies. A workflow that goes on in a new run still counts as open.
+pub(super) async fn remaining(
     api: &Api,
     namespace: &str,
     change: Change,
     query: &str,
     shown: &[WorkflowExecution],
-) -> Result<i64, Status> {
-    let (mut runs, _) = list(api, namespace, query.into()).await?;
-    runs.retain(|run| shown.contains(run));
-    Ok(affected(api, namespace, change, runs).await?.len() as i64)
+) -> Result<Vec<WorkflowExecution>, Status> {
+    let (listed, _) = list(api, namespace, targeted(change, query)).await?;
+    let (mut runs, unlisted): (Vec<_>, Vec<_>) = shown.iter().cloned().partition(|run| listed.contains(run));
+    if !change.needs_open() {
+        return affected(api, namespace, change, runs).await;
+    }
+    runs.extend(affected(api, namespace, change, unlisted).await?);
+    Ok(runs)
 }
 
 async fn matches(api: &Api, namespace: &str, change: Change, query: &str) -> Result<Targets, Status> {

@@ -60,6 +60,13 @@ impl Search {
     fn order(&self) -> String {
         let (key, direction) = self.sort.strip_prefix('-').map_or((&*self.sort, "ASC"), |key| (key, "DESC"));
         match split_order(&self.query).1 {
+            // A running workflow has no duration to sort by, but shows the time since its start.
+            "" if key == "duration" => {
+                format!(
+                    "ORDER BY ExecutionDuration {direction}, StartTime {}",
+                    if direction == "ASC" { "DESC" } else { "ASC" }
+                )
+            }
             "" if !key.is_empty() => format!("ORDER BY `{}` {direction}", columns::attribute(key).replace('`', "")),
             typed => typed.into(),
         }
@@ -152,6 +159,7 @@ mod tests {
         assert_eq!(split_order("A = 'order by phone'").1, "");
         assert_eq!(split_order("A = 1 ORDER  BY OrderId"), ("A = 1 ", "ORDER  BY OrderId"));
         assert_eq!(search.sorted("-id".into()).order(), "ORDER BY `WorkflowId` DESC");
+        assert_eq!(search.sorted("-duration".into()).order(), "ORDER BY ExecutionDuration DESC, StartTime ASC");
     }
 
     #[test]
