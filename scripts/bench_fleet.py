@@ -21,6 +21,10 @@ from dataclasses import dataclass
 from processes import free_port, running, wait_until
 
 SHAPES = "hello:1,hello:32,services:32,updates:8,children:4,agent:4"
+BREADTH = (
+    "describe:16,history:8,query:16,list:4,count:4,retries:128,continued:128,timers:32,signals:1,messages:16,"
+    "fanout:2,megabyte:2,long:1,idle:1"
+)
 COUNTS = ["entries", "forwards", "appends", "commits", "heartbeats", "reads", "matching", "fsyncs", "applies"]
 LOADS = {
     "go": [f"{os.environ['EVERSTEP_CACHE']}/sdkload"],
@@ -80,6 +84,10 @@ def median(rounds: Rounds, key: str) -> float:
     return statistics.median(report[key] for report in rounds)
 
 
+def cpu(rounds: Rounds) -> float:
+    return median(rounds, "server_cpu_ms")
+
+
 def cell(rounds: Rounds, key: str) -> str:
     return f"{median(rounds, key):.1f}" if all(key in report for report in rounds) else "-"
 
@@ -106,9 +114,10 @@ def tables(results: Results) -> str:
     compared = ["per_s", "server_cpu_ms", "p50_ms"]
     keys = [*compared, "p99_ms", "segments", "wakeups"]
     figures = ([shape, name, *(cell(rounds, key) for key in keys)] for shape, name, rounds in cells)
+    worst_first = sorted(cells, key=lambda it: cpu(it[2]) / cpu(results[it[0]][THREE]))
     ratios = (
         [shape, name, *(ratio(results[shape][THREE], rounds, key) for key in compared)]
-        for shape, name, rounds in cells
+        for shape, name, rounds in worst_first
         if name != THREE
     )
     counts = ([shape, *(cell(of[THREE], key) for key in COUNTS)] for shape, of in results.items())
@@ -147,6 +156,7 @@ def arguments() -> argparse.Namespace:
     add("--sdk", choices=list(LOADS), default="go", help="python runs only hello:IN_FLIGHT, without TLS")
     add("--tls", action="store_true", help="use TLS on all of Everstep's ports")
     add("--shapes", default=SHAPES, help=f"SHAPE:IN_FLIGHT or, at a constant rate, SHAPE:N/s (default: {SHAPES})")
+    add("--breadth", action="store_true", help=f"also measure these shapes: {BREADTH}")
     add("--connections", type=int, default=3)
     add("--round-trip", metavar="TIME", help="simulate this round trip between the three nodes, such as 1ms")
     add("--rounds", type=int, default=5)
@@ -154,6 +164,7 @@ def arguments() -> argparse.Namespace:
     add("--warm-up", default="3s")
     add("--out", type=pathlib.Path, default=pathlib.Path(os.environ["EVERSTEP_CACHE"], "bench-fleet"), metavar="DIR")
     args = parser.parse_args()
+    args.shapes += f",{BREADTH}" if args.breadth else ""
     if min(args.rounds, args.connections) < 1 or any(shape.count(":") != 1 for shape in args.shapes.split(",")):
         parser.error("--rounds and --connections must be positive, and each shape must look like hello:32")
     return args
