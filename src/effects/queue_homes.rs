@@ -44,21 +44,12 @@ impl QueueHomes {
         }
     }
 
-    /// Tells matching about every change of a shard's leader or slots from now on. Must be called after the shards were started.
+    /// Tells matching about every change of a shard's leader from now on. Must be called after the shards were started.
     pub fn follow(&self, tasks: &Tasks, matching: &Matching) {
         let (directory, spawner, told, mut followed) =
             (self.directory.clone(), tasks.clone(), matching.clone(), BTreeSet::new());
         let mut changed = directory.row_versions.watch_cluster();
-        let mut slots = None;
         let mut follow_new_shards = move || {
-            // The children of a split get their slots later than their numbers.
-            let owners = Vec::from_iter((0..SLOTS).map(|slot| directory.owner_of(slot)));
-            let before = slots.replace(owners.clone()).unwrap_or_default();
-            let heirs = owners.iter().zip(&before).filter(|(now, before)| now != before).map(|(now, _)| *now);
-            BTreeSet::from_iter(heirs)
-                .into_iter()
-                .filter(|shard| followed.contains(shard))
-                .for_each(|shard| told.homes_moved(shard));
             for shard in directory.data_shards().into_iter().filter(|shard| followed.insert(*shard)) {
                 let (mut leadership, matching) = (directory.leadership(shard), told.clone());
                 matching.homes_moved(shard);

@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 
 use everstep_base::boxed;
 use everstep_base::quorum::has_quorum;
-use openraft::ReadPolicy;
 use openraft::errors::{LinearizableReadError, RaftError};
+use openraft::{ReadPolicy, ServerState};
 use proto::everstep::peer::v1 as peer;
 
 use super::{Group, ReadError, codec};
@@ -47,7 +47,7 @@ impl Group {
     pub async fn read_index_with(&self, follower: u64, vote: &peer::Vote) -> Option<u64> {
         let (vote, leader) = (codec::vote_from_peer(Some(vote)), self.node);
         let index = self.raft.with_raft_state(move |state| {
-            let is_confirmed = vote.committed && vote.leader_id.node_id == leader && *state.vote_ref() == vote;
+            let is_confirmed = state.server_state == ServerState::Leader && *state.vote_ref() == vote;
             // While the voters change, the old and the new ones each need a majority.
             let voters = state.membership_state.effective().get_joint_config();
             let is_majority = voters.iter().all(|voters| has_quorum(voters, &BTreeSet::from([leader, follower])));
