@@ -89,7 +89,8 @@ fn hash(queue: &QueueKey) -> u64 {
 }
 
 fn mixed_hash(queue: &QueueKey) -> u64 {
-    hash(queue) ^ (hash(queue) >> 32)
+    let hash = hash(queue);
+    hash ^ (hash >> 32)
 }
 
 /// Returns the slot whose owner's leader is the queue's home.
